@@ -122,7 +122,7 @@ export interface UpdateEvent<M = Meta> extends JoinEvent<M> {
 }
 /** `reason` is empty if the entry ended while this client was disconnected. */
 export interface LeaveEvent<M = Meta> extends JoinEvent<M> {
-  reason: "" | "left" | "timeout" | "replaced" | "kicked" | "gateway_lost" | "retired" | "erased"
+  reason: "" | "left" | "timeout" | "replaced" | "kicked" | "gateway_lost" | "retired" | "erased" | "forbidden"
 }
 /** The status changed, or its `as_of` came or went. */
 export interface StatusEvent {

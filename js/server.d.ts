@@ -14,7 +14,7 @@ export type Time = Date | number
 export interface BackendOptions {
   /** The secret that signs tokens, or a private key in PEM (PKCS #8). None in development mode. */
   key?: string | Uint8Array | undefined
-  /** The content of the webhook key file, for `verifyWebhook`. */
+  /** The content of the webhook key file, for `readWebhook`. */
   webhookKey?: string | Uint8Array | undefined
   /** The tenant of all tokens and calls. Default: `default`. */
   namespace?: string | undefined
@@ -37,6 +37,8 @@ export interface PermitOptions {
   tokenId?: string
   /** Appears in the user's entries in rooms, such as a name and an avatar. */
   profile?: Profile
+  /** The rooms in which the user counts for triggers even while invisible. A permit must also `join` them. */
+  keep?: Names
 }
 
 export interface TokenOptions extends PermitOptions {
@@ -58,6 +60,42 @@ export interface StatusChange {
   as_of?: number
   /** False if the user may be connected to a server that is out of contact. */
   certain: boolean
+  /** How an `offline` user has left, if the service knows. */
+  reason?: LeaveReason
+}
+
+/** How a device has left. Later releases may add reasons. */
+export type LeaveReason = Exclude<LeaveEvent["reason"], "">
+
+/** A trigger of `whenGone` has fired. It may arrive late, or again. */
+export interface Gone {
+  type: "presence.gone"
+  id: string
+  namespace: string
+  /** Absent if the trigger has waited for an empty room. */
+  user?: string
+  /** Without `room:`. Absent if the trigger has waited until the user is offline. */
+  room?: string
+  /** That of the last leave. Absent if nobody was seen there. */
+  reason?: LeaveReason
+  /** The time of that leave in milliseconds since 1970, if the service knows it. */
+  left_at?: number
+}
+
+/** What a webhook reports. */
+export type WebhookEvent = (StatusChange & { type: "presence.status" }) | Gone
+
+/** With both names a trigger waits until the user has left the room. With one, until the user is offline or the room is empty. */
+export type TriggerTarget = { user: string; room: string } | { user: string; room?: never } | { user?: never; room: string }
+
+/** A trigger of `whenGone` whose webhook the app has not yet accepted. */
+export interface Trigger extends Pick<Gone, "id" | "user" | "room" | "reason" | "left_at"> {
+  after_ms: number
+  /** When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it. */
+  set_at: number
+  zone: string
+  /** `leave`, `after`, `contact`, `returns`, `shard`, `receiver` or `sender`. */
+  waits_for: string
 }
 
 /** The headers of a request, from `fetch` or from Node's `http`. */
@@ -159,6 +197,8 @@ export class Backend {
   constructor(urls: string | Names, options?: BackendOptions)
   /** The HTTP URLs of the gateways. */
   readonly urls: string[]
+  /** The tenant of all tokens and calls. Compare it with that of each webhook. */
+  readonly namespace: string
 
   /**
    * Return a login token for a user's clients. With any of `join`, `watch`, `say` and `users`, it
@@ -168,10 +208,12 @@ export class Backend {
   /** Return a permit that adds exactly these rooms and users to a user's token. */
   permit(user: string, options: PermitOptions): Promise<string>
   /**
-   * Return the change that a webhook reports. It may be of any namespace. Give a `Request` whose
+   * Return what a webhook reports. It may be of any namespace. Give a `Request` whose
    * body is unread, or the headers and the body as it arrived. Rejects with `WebhookRefused` if the
    * request is forged, altered, or more than 5 minutes old.
    */
+  readWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<WebhookEvent>
+  /** As `readWebhook`, for a receiver that gets only changes of status. It refuses the webhook of a trigger. */
   verifyWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<StatusChange>
 
   /** Return the status of any number of users, in their order and by their given spelling. */
@@ -191,6 +233,7 @@ export class Backend {
   /**
    * Yield the present state of rooms and users, and then their changes. The reader does not appear
    * online. After `interrupted` the stream resumes at any gateway, for as long as that takes.
+   * Names are literal, so one that ends in `*` causes a warning.
    */
   changes<M = Meta>(options: ChangesOptions): AsyncGenerator<Change<M>, void, undefined>
   /** Return why a user has a status, for operators. It reveals invisible users. */
@@ -240,6 +283,17 @@ export class Backend {
   forget(user: string): Promise<Erasure>
   /** Return how far the erasure of a user has come, or null if none was ordered. */
   forgotten(user: string): Promise<Erasure | null>
+
+  /**
+   * Ask for one webhook, `Gone`, once the target has certainly been gone for `afterMs`, by default
+   * 15,000. Resolves once the trigger is saved. Never use an id twice: then a late or repeated webhook
+   * cannot hit a newer grant. A key `user` or `room` without a value is refused.
+   */
+  whenGone(id: string, options: TriggerTarget & { afterMs?: number }): Promise<void>
+  /** End the trigger that has this id, user and room, if any. Its webhook may be under way. */
+  cancelWhenGone(id: string, options: TriggerTarget): Promise<void>
+  /** List the armed triggers that match all given names, and what each waits for, in no particular order. */
+  triggers(options?: { user?: string; room?: string; id?: string }): Listing<Trigger>
 }
 
 /** An argument is invalid. */

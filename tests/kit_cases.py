@@ -10,7 +10,7 @@ import jwt
 import msgspec
 import pytest
 
-from presence_actors.backend import Backend, OccupiedRooms, OnlineUsers
+from presence_actors.backend import Backend, OccupiedRooms, OnlineUsers, Triggers
 from presence_actors.errors import PresenceError
 from presence_actors.runtime.transports import NotConnected, Reply
 from tests.key_pairs import KeyPair
@@ -106,7 +106,8 @@ def _plain(value):
     if not isinstance(value, msgspec.Struct):
         return value
     fields = {name: getattr(value, name) for name in value.__struct_fields__}
-    derived = {name: getattr(value, name) for name in ("certain", "user") if hasattr(value, name)}
+    names = ("certain", "user", "type")
+    derived = {name: getattr(value, name) for name in names if hasattr(value, name)}
     if hasattr(value, "who"):
         derived["who"] = [[user, [one.ref for one in own]] for user, own in value.who().items()]
     return msgspec.to_builtins({"type": type(value).__name__.lower(), **fields, **derived})
@@ -121,7 +122,7 @@ def _result_of(backend, step):
         return [_plain(event) for event in islice(result, len(step.get("result", "?")))]
     if name in ("statuses", "read_rooms"):
         return [[key, _plain(value)] for key, value in result.items()]
-    if isinstance(result, OnlineUsers | OccupiedRooms):
+    if isinstance(result, OnlineUsers | OccupiedRooms | Triggers):
         return {"items": [_plain(item) for item in result], "complete": result.complete}
     return _plain(result)
 

@@ -51,6 +51,41 @@ export const topicOf = (room) => {
   return topic
 }
 
+/** @param {string} id */
+export const triggerIdOf = (id) => {
+  if (typeof id !== "string") throw new UsageError(`the id is not a string, but ${kindOf(id)}; convert ids with String()`)
+  // The app would not find the webhook's id in its database.
+  if (identifier(id, "id") !== id) throw new UsageError(`the id "${id}" is not in Unicode's form NFC; use a UUID`)
+  return id
+}
+
+/**
+ * Return those of a trigger's names that are given, as gateways spell them. A key without a value is refused:
+ * a user who is undefined by mistake would make it a trigger for an empty room.
+ * @param {{ user?: string, room?: string, id?: string }} options
+ */
+export const triggerNamesOf = (options) => {
+  /** @type {Record<string, string>} */
+  const names = {}
+  for (const [key, spell] of /** @type {const} */ ([["user", userOf], ["room", topicOf], ["id", triggerIdOf]])) {
+    if (!(key in options)) continue
+    const name = options[key]
+    if (name === undefined || name === null) throw new UsageError(`${key} is ${name}; give a name, or leave the key out`)
+    names[key] = spell(name)
+  }
+  return names
+}
+
+/**
+ * Warn if a name looks like a token's pattern. It is a valid name too.
+ * @param {string[]} names
+ * @param {string} advice
+ */
+export const warnOfPatterns = (names, advice) => {
+  const name = names.find((one) => one.endsWith("*"))?.replace(/^room:/, "")
+  if (name) console.warn(`presence-actors: "${name}" means exactly that name here: only tokens take * as a pattern. ${advice}.`)
+}
+
 /**
  * @param {Iterable<string>} names
  * @param {string} what

@@ -1,18 +1,18 @@
 // Every call of a backend, over `Gateways`. `../server.d.ts` has their types and documentation.
 
-import { baseUrl, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, userOf, wallMs } from "./arguments.js"
+import { baseUrl, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns } from "./arguments.js"
 import { follow } from "./changes.js"
-import { UsageError } from "./errors.js"
+import { UsageError, WebhookRefused } from "./errors.js"
 import { Gateways } from "./gateways.js"
 import { webhookVerifiers } from "./keys.js"
 import { Listing, roomOf, statusOf, withoutNulls } from "./results.js"
 import { StreamState } from "./stream-state.js"
 import { Signer } from "./tokens.js"
 import { sleep } from "./transport.js"
-import { verify } from "./webhooks.js"
+import { read } from "./webhooks.js"
 
 /**
- * @import { Backend as Api, BackendOptions, Names, RoomCount, Status } from "../server.js"
+ * @import { Backend as Api, BackendOptions, Names, RoomCount, Status, Trigger, TriggerTarget } from "../server.js"
  * @import { RoomPage } from "./results.js"
  */
 
@@ -28,6 +28,7 @@ const PATIENT_MS = 7_000
 
 /** @implements {Api} */
 export class Backend {
+  #namespace
   #signer
   #verifiers
   #gateways
@@ -42,6 +43,7 @@ export class Backend {
     if (!roots.length) throw new UsageError("urls is empty; give the URL of at least one gateway")
     if (typeof timeoutMs !== "number" || !(timeoutMs > 0)) throw new UsageError(`timeoutMs = ${timeoutMs}: must be a number greater than 0`)
     this.#signer = new Signer(key, namespace)
+    this.#namespace = namespace
     this.#verifiers = webhookKey === undefined ? [] : webhookVerifiers(webhookKey)
     // Frameworks and tests replace the global function, so it is looked up for each request.
     this.#gateways = new Gateways(roots, this.#signer, timeoutMs, options.fetch ?? ((url, init) => fetch(url, init)))
@@ -49,6 +51,10 @@ export class Backend {
 
   get urls() {
     return [...this.#gateways.urls]
+  }
+
+  get namespace() {
+    return this.#namespace
   }
 
   /** @type {Api["token"]} */
@@ -61,10 +67,20 @@ export class Backend {
     return this.#signer.permit(user, options)
   }
 
+  /** @type {Api["readWebhook"]} */
+  async readWebhook(request, body) {
+    if (!this.#verifiers.length) throw new UsageError("the backend has no key for webhooks; give webhookKey")
+    return read(this.#verifiers, request, body)
+  }
+
   /** @type {Api["verifyWebhook"]} */
   async verifyWebhook(request, body) {
-    if (!this.#verifiers.length) throw new UsageError("the backend has no key for webhooks; give webhookKey")
-    return verify(this.#verifiers, request, body)
+    const event = await this.readWebhook(request, body)
+    if (event.type === "presence.gone") {
+      throw new WebhookRefused("the webhook is a presence.gone, and verifyWebhook returns only status changes; call readWebhook instead")
+    }
+    const { type: _, ...change } = event
+    return change
   }
 
   // Reads.
@@ -122,6 +138,8 @@ export class Backend {
   changes(options) {
     const { rooms = [], users = [], signal } = optionsOf(options, ["rooms", "users", "signal"])
     const lists = { topics: unique(rooms, "rooms", topicOf), users: unique(users, "users", userOf) }
+    const advice = "To learn who has left any of many rooms, set triggers with whenGone; for the statuses of all users, receive webhooks"
+    warnOfPatterns([...lists.topics, ...lists.users], advice)
     const query = Object.entries(lists).flatMap(([key, names]) => (names.length ? `${key}=${listed(names)}` : [])).join("&")
     if (!query) throw new UsageError("there is nothing to follow; give rooms or users")
     if (query.length > STREAM_NAMES_BYTES) {
@@ -260,6 +278,28 @@ export class Backend {
     return at === null ? null : { done, awaited }
   }
 
+  // Triggers.
+
+  /** @type {Api["whenGone"]} */
+  async whenGone(id, options) {
+    const { afterMs = 15_000 } = optionsOf(options, ["user", "room", "afterMs"])
+    const [path, names] = [triggerPath(id), targetOf(options)]
+    if (!Number.isFinite(afterMs) || afterMs <= 0) throw new UsageError(`afterMs = ${afterMs}: give a number of milliseconds, such as 15000`)
+    if (names.room) warnOfPatterns([names.room], "Set a trigger for each room")
+    await this.#command("PUT", path, "trigger", { ...names, after: `${Math.round(afterMs)}ms` })
+  }
+
+  /** @type {Api["cancelWhenGone"]} */
+  async cancelWhenGone(id, options) {
+    await this.#command("DELETE", `${triggerPath(id)}?${queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")}`, "trigger")
+  }
+
+  /** @type {Api["triggers"]} */
+  triggers(options = {}) {
+    const query = queryOf(triggerNamesOf(optionsOf(options, ["user", "room", "id"])))
+    return this.#listing("/v1/triggers", query, "triggers", (/** @type {Trigger} */ one) => withoutNulls(one), "trigger")
+  }
+
   /**
    * @param {string} path
    * @param {string} scope
@@ -277,9 +317,9 @@ export class Backend {
    * @param {string} field The field with a page's items.
    * @param {(item: any) => T} convert
    */
-  #listing(route, query, field, convert) {
+  #listing(route, query, field, convert, scope = "list") {
     /** @param {string[]} parameters */
-    const get = (parameters) => this.#get(parameters.length ? `${route}?${parameters.join("&")}` : route, "list", field, PATIENT_MS)
+    const get = (parameters) => this.#get(parameters.length ? `${route}?${parameters.join("&")}` : route, scope, field, PATIENT_MS)
     return new Listing(async function* () {
       for (let page = await get(query); ; page = await get([...query, `page=${quoted(page.next)}`])) {
         yield { items: /** @type {unknown[]} */ (page[field]).map(convert), complete: page.complete }
@@ -344,6 +384,19 @@ const activityPath = (user, name) => `${pathOf(user)}/activities/${segment(ident
 
 /** @type {(user: string, session: string) => string} */
 const sessionPath = (user, session) => `${pathOf(user)}/presence/${segment(session, "session")}`
+
+/** @param {string} id */
+const triggerPath = (id) => `/v1/triggers/${segment(triggerIdOf(id), "id")}`
+
+/** @param {TriggerTarget} options */
+const targetOf = (options) => {
+  const names = triggerNamesOf(options)
+  if (!names.user && !names.room) throw new UsageError("a trigger waits for a user or a room; give user, room or both")
+  return names
+}
+
+/** @param {Record<string, string>} parameters */
+const queryOf = (parameters) => Object.entries(parameters).map(([name, value]) => `${name}=${quoted(value)}`)
 
 /**
  * Return names as gateways spell them, each once.

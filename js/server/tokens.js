@@ -15,7 +15,7 @@ const PERMIT = { aud: "presence-permit", charactersMax: 60 * 1024 }
 const PERMISSION_DAYS_MAX = 30
 const KEY_REMEDY = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 /** @type {(keyof PermitOptions)[]} */
-const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile"]
+const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile", "keep"]
 
 export class Signer {
   #key
@@ -47,6 +47,7 @@ export class Signer {
     if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
       throw new UsageError(`a token for an open gateway has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
+    if (claims.presence_keep) throw new UsageError(`a token for an open gateway keeps no rooms; ${KEY_REMEDY}`)
     return `dev:${claims.sub}`
   }
 
@@ -59,6 +60,9 @@ export class Signer {
     const claims = this.#claims(user, optionsOf(options, OPTIONS))
     if (!claims.rooms && !claims.users) throw new UsageError("the permit opens nothing; name a room or a user")
     if (claims.presence_profile && !options.join) throw new UsageError("a permit's profile shows only in its rooms; name a room to join")
+    const joined = new Set(claims.rooms?.join?.map(topicOf))
+    const unjoined = claims.presence_keep?.find((room) => !joined.has(topicOf(room)))
+    if (unjoined) throw new UsageError(`the permit keeps "${unjoined}", which it does not open; add that room to join`)
     return signed(claims, await this.#key(), PERMIT)
   }
 
@@ -77,7 +81,7 @@ export class Signer {
    * @param {string} user
    * @param {PermitOptions} options
    */
-  #claims(user, { ttlMs = 3_600_000, tokenId, profile, ...lists }) {
+  #claims(user, { ttlMs = 3_600_000, tokenId, profile, keep = [], ...lists }) {
     const { rooms, users } = permissions(lists)
     if (!Number.isFinite(ttlMs) || ttlMs < 1_000) throw new UsageError(`ttlMs = ${ttlMs}: give at least 1s, which is 1000`)
     if ((rooms || users) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
@@ -86,7 +90,10 @@ export class Signer {
     const iat = Math.floor(Date.now() / 1_000)
     const exp = iat + Math.floor(ttlMs / 1_000)
     const jti = tokenId === undefined ? undefined : stringOf(tokenId, "tokenId")
-    return { sub: userOf(user), iat, exp, ns: this.#namespace, rooms, users, jti, presence_profile: profileOf(profile) }
+    const kept = listOf(keep, "keep")
+    kept.forEach(topicOf)
+    const ours = { presence_profile: profileOf(profile), presence_keep: kept.length ? kept : undefined }
+    return { sub: userOf(user), iat, exp, ns: this.#namespace, rooms, users, jti, ...ours }
   }
 }
 

@@ -1,15 +1,19 @@
 // Verifies a webhook's request, and decodes its notification.
 
 import { messageOf, UsageError, WebhookRefused } from "./errors.js"
-import { withCertainty } from "./results.js"
+import { withCertainty, withoutNulls } from "./results.js"
 
 /**
  * @import { Webhook } from "standardwebhooks"
- * @import { StatusChange, WebhookHeaders } from "../server.js"
+ * @import { Gone, StatusChange, WebhookEvent, WebhookHeaders } from "../server.js"
  */
 
 const HEADERS = ["webhook-id", "webhook-timestamp", "webhook-signature"]
-const FIELDS = { namespace: "string", user: "string", status: "string", previous: "string", number: "number", at: "number" }
+/** The fields that each type of notification must have. */
+const FIELDS = new Map([
+  ["presence.status", Object.entries({ namespace: "string", user: "string", status: "string", previous: "string", number: "number", at: "number" })],
+  ["presence.gone", Object.entries({ namespace: "string", id: "string" })],
+])
 /** A notification is far shorter. Anybody can send a request, and so must not be able to fill the memory. */
 const BODY_BYTES_MAX = 64 * 1024
 
@@ -18,9 +22,9 @@ const BODY_BYTES_MAX = 64 * 1024
  * @param {Webhook[]} verifiers
  * @param {Request | WebhookHeaders} request
  * @param {string | Uint8Array | ArrayBuffer} [body]
- * @returns {Promise<StatusChange>}
+ * @returns {Promise<WebhookEvent>}
  */
-export const verify = async (verifiers, request, body) => {
+export const read = async (verifiers, request, body) => {
   const headers = signatureHeaders(isRequest(request) ? request.headers : request)
   const bytes = body === undefined && isRequest(request) ? await bodyOf(request) : bytesOf(body)
   let reason = ""
@@ -37,7 +41,7 @@ export const verify = async (verifiers, request, body) => {
     const remedy = /timestamp/i.test(reason) ? "check both clocks" : "check the key, and pass the body unparsed"
     throw new WebhookRefused(`${reason}; ${remedy}`)
   }
-  return changeIn(new TextDecoder().decode(bytes))
+  return eventIn(new TextDecoder().decode(bytes))
 }
 
 /**
@@ -72,7 +76,7 @@ const bytesOf = (body) => {
 
 /** @param {Request} request */
 const bodyOf = async (request) => {
-  if (request.bodyUsed) throw new UsageError("the request's body was already read; call verifyWebhook first, or give it the body too")
+  if (request.bodyUsed) throw new UsageError("the request's body was already read; pass the request to the kit first, or give it the body too")
   const [reader, bytes] = [request.body?.getReader(), new Uint8Array(BODY_BYTES_MAX)]
   let length = 0
   for (let part = await reader?.read(); part?.value; part = await reader?.read()) {
@@ -83,16 +87,21 @@ const bodyOf = async (request) => {
   return bytes.subarray(0, length)
 }
 
-/** @param {string} text */
-const changeIn = (text) => {
+/**
+ * @param {string} text
+ * @returns {WebhookEvent}
+ */
+const eventIn = (text) => {
   try {
     const { type, data } = JSON.parse(text)
-    if (type !== "presence.status") throw new TypeError(`its type is ${type}`)
-    for (const [name, kind] of Object.entries(FIELDS)) {
+    const fields = FIELDS.get(type)
+    if (!fields) throw new TypeError(`its type is ${type}`)
+    for (const [name, kind] of fields) {
       if (typeof data[name] !== kind) throw new TypeError(`its ${name} is no ${kind}`)
     }
-    return withCertainty(/** @type {StatusChange} */ (data))
+    if (type === "presence.gone") return { ...withoutNulls(/** @type {Gone} */ (data)), type }
+    return { ...withCertainty(/** @type {StatusChange} */ (data)), type }
   } catch (error) {
-    throw new WebhookRefused(`the body is signed, but is no status change: ${messageOf(error)}`)
+    throw new WebhookRefused(`the body is signed, but is no status change and no trigger: ${messageOf(error)}`)
   }
 }

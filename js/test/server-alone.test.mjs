@@ -120,11 +120,36 @@ test("the mistakes that only JavaScript allows are named before anything is sent
     [() => presence.send("a", "e", { n: NaN }), /NaN/],
     [() => presence.send("a", "e", new Map()), /Map/],
     [() => presence.send("a", "e", 1n), /JSON/],
+    [() => presence.whenGone("s", { user: undefined, room: "t" }), /user is undefined/],
+    [() => presence.whenGone("s", { user: "x", room: null }), /room is null/],
+    [() => presence.whenGone("s", { user: "x", after: 5_000 }), /no option "after"/],
+    [() => presence.cancelWhenGone("s", { user: "x", room: undefined }), /room is undefined/],
+    [async () => presence.triggers({ id: undefined }), /id is undefined/],
     [async () => new Backend(undefined), /urls is no list, but undefined/],
     [async () => new Backend(A, { key: 7 }), /neither text nor bytes/],
   ]) {
     await assert.rejects(mistake, { name: "UsageError", message })
   }
+})
+
+test("a name like a pattern is sent with a warning", async (t) => {
+  const [warn, urls] = [t.mock.method(console, "warn", () => {}), []]
+  const presence = new Backend(A, { key: KEY, fetch: async (url) => (urls.push(url), Response.json({})) })
+  for (const options of [{ rooms: ["a*b"] }, { rooms: ["a", "table-*"] }, { users: ["*"] }]) {
+    const stream = presence.changes(options)
+    await stream.next()
+    await stream.return()
+  }
+  await presence.whenGone("s", { room: "table-*" })
+  const [rooms, users, trigger, ...more] = warn.mock.calls.map((call) => call.arguments[0])
+  assert.match(rooms, /"table-\*" means exactly.*whenGone/)
+  assert.match(users, /"\*" means exactly.*webhooks/)
+  assert.match(trigger, /"table-\*" means exactly.*for each room/)
+  assert.deepEqual([more, urls.length, urls[1]], [[], 4, `${A}/v1/events?topics=room%3Aa,room%3Atable-%2A`])
+})
+
+test("a backend tells its namespace", () => {
+  assert.deepEqual([new Backend(A).namespace, new Backend(A, { key: KEY, namespace: "shop" }).namespace], ["default", "shop"])
 })
 
 test("a key may be any bytes, or a file in UTF-16", async () => {

@@ -23,6 +23,21 @@ const presence = new Backend(["https://a.example", "https://b.example"], { key: 
 export const inNext = (request: Request): Promise<StatusChange> => presence.verifyWebhook(request)
 export const inNode = (request: IncomingMessage, body: Buffer) => presence.verifyWebhook(request.headers, body)
 
+// An app's tests may write a change of their own.
+export const madeUp: StatusChange = { namespace: "n", user: "u", status: "away", previous: "online", number: 1, at: 1, certain: true }
+
+export async function triggers(request: Request, perhaps: string | undefined) {
+  await presence.permit("eve", { join: ["table-1"], keep: ["table-1"] })
+  await presence.whenGone("seat", { user: "eve", room: "table-1", afterMs: 30_000 })
+  await presence.cancelWhenGone("game", { room: "table-1" })
+  // @ts-expect-error A trigger waits for something.
+  await presence.whenGone("seat", { afterMs: 30_000 })
+  // @ts-expect-error The user may be missing.
+  await presence.whenGone("seat", { user: perhaps })
+  const event = await presence.readWebhook(request)
+  return event.type === "presence.gone" ? presence.triggers({ id: event.id }) : event.number
+}
+
 export async function calls(seat: Seat) {
   await presence.token("alice", { join: ["team-42:*"] as const, users: new Set(["bob"]), profile: { name: "Alice" } })
   await presence.setActivity("alice", "cinema", seat, { until: new Date() })

@@ -1,4 +1,4 @@
-"""What an app server needs: tokens, reads, commands, and the check of webhooks.
+"""What an app server needs: tokens, reads, commands, triggers, and the check of webhooks.
 
 ::
 
@@ -25,13 +25,16 @@ from presence_actors.backend.results import (
     Privacy,
     RoomCount,
     RoomState,
+    Trigger,
+    Triggers,
 )
-from presence_actors.backend.webhooks import StatusChange, WebhookRefused
+from presence_actors.backend.webhooks import Gone, StatusChange, WebhookRefused
 
 __all__ = [
     "AsyncBackend",
     "Backend",
     "Erasure",
+    "Gone",
     "HttpSession",
     "OccupiedRooms",
     "OnlineCount",
@@ -41,6 +44,8 @@ __all__ = [
     "RoomCount",
     "RoomState",
     "StatusChange",
+    "Trigger",
+    "Triggers",
     "WebhookRefused",
     "backend_of",
 ]

@@ -12,7 +12,11 @@ from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
 from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.calls import AsyncBackend, Signer
 from presence_actors.backend.gateways import Access, base_urls
-from presence_actors.backend.results import BlockingOccupiedRooms, BlockingOnlineUsers
+from presence_actors.backend.results import (
+    BlockingOccupiedRooms,
+    BlockingOnlineUsers,
+    BlockingTriggers,
+)
 from presence_actors.client.events import Event
 from presence_actors.errors import UsageError
 from presence_actors.runtime.transports import (
@@ -79,6 +83,8 @@ class Backend(Signer):
     revoke_all = _blocking(AsyncBackend.revoke_all)
     forget = _blocking(AsyncBackend.forget)
     forgotten = _blocking(AsyncBackend.forgotten)
+    when_gone = _blocking(AsyncBackend.when_gone)
+    cancel_when_gone = _blocking(AsyncBackend.cancel_when_gone)
 
     def online(self) -> BlockingOnlineUsers:
         """Return the statuses of all users that have a session; see `AsyncBackend.online`."""
@@ -87,6 +93,16 @@ class Backend(Signer):
     def rooms(self, *, prefix: str = "") -> BlockingOccupiedRooms:
         """Return the occupied rooms with their counts; see `AsyncBackend.rooms`."""
         return BlockingOccupiedRooms(self._calls.rooms(prefix=prefix)._pages)
+
+    def triggers(
+        self,
+        *,
+        user: str | None = None,
+        room: str | None = None,
+        id: str | None = None,  # noqa: A002  # its name
+    ) -> BlockingTriggers:
+        """Return the armed triggers; see `AsyncBackend.triggers`."""
+        return BlockingTriggers(self._calls.triggers(user=user, room=room, id=id)._pages)
 
     def changes(self, *, rooms: Iterable[str] = (), users: Iterable[str] = ()) -> Generator[Event]:
         """Yield the state and the changes of rooms and users; see `AsyncBackend.changes`."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import inspect
 import math
 import time
+import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, ClassVar, Final, Literal, Self, TypeVar
@@ -20,6 +22,7 @@ from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
 from presence_actors.backend.results import (
     AsyncOccupiedRooms,
     AsyncOnlineUsers,
+    AsyncTriggers,
     Erasure,
     HttpSession,
     OnlineCount,
@@ -28,6 +31,7 @@ from presence_actors.backend.results import (
     Privacy,
     RoomsPage,
     RoomState,
+    TriggersPage,
 )
 from presence_actors.client.arguments import checked, string_of, topic_of, user_of
 from presence_actors.client.events import Event, Status
@@ -40,6 +44,7 @@ from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mint_permit
 from presence_actors.signing.webhooks import webhook_keys
+from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = ["AsyncBackend", "Signer"]
 
@@ -91,7 +96,7 @@ class Signer:
     Args:
         urls: The HTTP or WebSocket URLs of one or more gateways, in order of preference.
         key: The secret or the private key in PEM that signs tokens; None in development mode.
-        webhook_key: The content of the webhook key file, for `verify_webhook`.
+        webhook_key: The content of the webhook key file, for `read_webhook`.
         namespace: The tenant of all tokens and calls.
         timeout_s: How long each request is tried, over all gateways.
 
@@ -124,12 +129,17 @@ class Signer:
         self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self.urls!r}, namespace={self._gateways.namespace!r})"
+        return f"{type(self).__name__}({self.urls!r}, namespace={self.namespace!r})"
 
     @property
     def urls(self) -> list[str]:
         """The HTTP URLs of the gateways."""
         return list(self._gateways.access.urls)
+
+    @property
+    def namespace(self) -> str:
+        """The tenant of all tokens and calls. Compare it with that of each webhook."""
+        return self._gateways.namespace
 
     def token(  # noqa: PLR0913  # one for each claim
         self,
@@ -143,12 +153,14 @@ class Signer:
         token_id: str | None = None,
         ephemeral: bool = False,
         profile: Mapping[str, object] | None = None,
+        keep: Iterable[str] | None = None,
     ) -> str:
         """Return a login token for a user's clients.
 
         With any of the rooms to `join`, `watch` or `say` something in, or the `users` to watch, the
         token opens only those. A `*` at the end of a name stands for anything. The `profile`,
-        such as a name and an avatar, appears in the user's entries in rooms.
+        such as a name and an avatar, appears in the user's entries in rooms. In the rooms to
+        `keep`, the user counts for triggers even while invisible; that list opens and closes none.
         """
         return mint(
             user_of(user),
@@ -162,9 +174,10 @@ class Signer:
             token_id=token_id,
             ephemeral=ephemeral,
             profile=profile,
+            keep=_claim(keep, "keep"),
         )
 
-    def permit(
+    def permit(  # noqa: PLR0913  # one for each claim
         self,
         user: str,
         *,
@@ -175,10 +188,12 @@ class Signer:
         ttl_s: int = 3_600,
         token_id: str | None = None,
         profile: Mapping[str, object] | None = None,
+        keep: Iterable[str] | None = None,
     ) -> str:
         """Return a permit that adds exactly these rooms and users to a user's token.
 
-        In the rooms to `join`, the keys of `profile` override those of the token's profile.
+        In the rooms to `join`, the keys of `profile` override those of the token's profile. In
+        those of them to `keep`, the user counts for triggers even while invisible.
         """
         key = self._gateways.access.key
         if key is None:
@@ -194,10 +209,13 @@ class Signer:
             users=_claim(users, "users"),
             token_id=token_id,
             profile=profile,
+            keep=_claim(keep, "keep"),
         )
 
-    def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
-        """Return the change that a webhook request reports. It may be of any namespace.
+    def read_webhook(
+        self, headers: webhooks.Headers, body: bytes | str
+    ) -> webhooks.StatusChange | webhooks.Gone:
+        """Return what a webhook request reports; `type` says which. It may be of any namespace.
 
         Raises:
             WebhookRefused: The request is forged, altered, or more than 5 minutes old.
@@ -205,7 +223,21 @@ class Signer:
         keys = self._gateways.access.webhook_keys
         if not keys:
             raise UsageError("the backend has no key for webhooks", remedy="give webhook_key=")
-        return webhooks.verify(keys, headers, _bytes(body, "body"), time.time())
+        return webhooks.read(keys, headers, _bytes(body, "body"), time.time())
+
+    def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
+        """Do what `read_webhook` does, for a receiver that gets only changes of status.
+
+        Raises:
+            WebhookRefused: As there, and also for the webhook of a trigger.
+        """
+        event = self.read_webhook(headers, body)
+        if isinstance(event, webhooks.Gone):
+            raise webhooks.WebhookRefused(
+                "the webhook is a presence.gone, and verify_webhook returns only status changes; "
+                "call read_webhook instead"
+            )
+        return event
 
 
 class AsyncBackend(Signer):
@@ -272,12 +304,14 @@ class AsyncBackend(Signer):
         chosen = f"prefix={_quoted(string_of(prefix, 'prefix'))}"
         return AsyncOccupiedRooms(partial(self._pages, "/v1/rooms", RoomsPage, chosen))
 
-    async def _pages(self, route: str, kind: type[Page[T]], *query: str) -> AsyncGenerator[Page[T]]:
+    async def _pages(
+        self, route: str, kind: type[Page[T]], *query: str, scope: Scope = Scope.LIST
+    ) -> AsyncGenerator[Page[T]]:
         """Yield the pages of a list."""
         parameters = query
         while True:
             path = f"{route}?{'&'.join(parameters)}" if parameters else route
-            call = Call("GET", path, (Scope.LIST,), silence_s=_PATIENT_S)
+            call = Call("GET", path, (scope,), silence_s=_PATIENT_S)
             page = await self._gateways.ask(call, kind)
             yield page
             if page.next is None:
@@ -326,10 +360,16 @@ class AsyncBackend(Signer):
         """Yield the present state of rooms and users, and then their changes, as a client's events.
 
         The reader does not appear online. After an `Interrupted` the stream resumes at any gateway
-        with the net changes, for as long as it takes.
+        with the net changes, for as long as it takes. Names are literal, so one that ends in `*`
+        causes a warning.
         """
         topics = [topic_of(room) for room in _names(rooms, "rooms")]
         names = list(_users(users).values())
+        _warn_of_patterns(
+            [*topics, *names],
+            "To learn who has left any of many rooms, set triggers with when_gone; for the "
+            "statuses of all users, receive webhooks",
+        )
         lists = (("topics", topics), ("users", names))
         query = "&".join(f"{key}={_listed(values)}" for key, values in lists if values)
         if not query:
@@ -528,6 +568,57 @@ class AsyncBackend(Signer):
         found = await self._gateways.ask(call, _Forgotten)
         return None if found.at is None else Erasure(done=found.done, awaited=found.awaited)
 
+    # Triggers.
+
+    async def when_gone(
+        self,
+        id: str,  # noqa: A002  # its name
+        *,
+        user: str | None = None,
+        room: str | None = None,
+        after_s: float = 15,
+    ) -> None:
+        """Ask for one webhook, `Gone`, once a user has certainly been gone for `after_s`.
+
+        With both names it waits until the user has left the room, with only `user` until the user
+        is offline, and with only `room` until the room is empty. It returns once the trigger is
+        saved. Never use an id twice: then a late or repeated webhook cannot hit a newer grant.
+        """
+        path, body = _trigger_path(id), _awaited(user, room)
+        if not hasattr(after_s, "__round__") or not 0 < after_s < math.inf:
+            raise UsageError(f"after_s = {after_s!r:.40}: give a number of seconds, such as 15")
+        if room is not None:
+            _warn_of_patterns([topic_of(room)], "Set a trigger for each room")
+        body["after"] = f"{round(after_s * 1_000)}ms"
+        await self._command("PUT", path, Scope.TRIGGER, body)
+
+    async def cancel_when_gone(
+        self,
+        id: str,  # noqa: A002  # its name
+        *,
+        user: str | None = None,
+        room: str | None = None,
+    ) -> None:
+        """End the trigger that has this id, user and room, if any. Its webhook may be under way."""
+        path = f"{_trigger_path(id)}?{'&'.join(_query(_awaited(user, room)))}"
+        await self._command("DELETE", path, Scope.TRIGGER)
+
+    def triggers(
+        self,
+        *,
+        user: str | None = None,
+        room: str | None = None,
+        id: str | None = None,  # noqa: A002  # its name
+    ) -> AsyncTriggers:
+        """Return the armed triggers that match all given names, and what each waits for.
+
+        They come in no particular order. Afterwards, `complete` of the result says whether some
+        may be missing.
+        """
+        chosen = _query(_given(user, room) | ({} if id is None else {"id": _trigger_id(id)}))
+        pages = partial(self._pages, "/v1/triggers", TriggersPage, *chosen, scope=Scope.TRIGGER)
+        return AsyncTriggers(pages)
+
     async def _change_blocks(self, user: str, change: str, watchers: Iterable[str]) -> None:
         path = f"{_path(user)}/hidden-from"
         for part in _parts(_users(watchers).values()):
@@ -576,6 +667,48 @@ def _session_path(user: str, session: str) -> str:
     if not string_of(session, "session"):
         raise UsageError("session is empty", remedy="give the device a stable name")
     return f"{_path(user)}/presence/{_quoted(session)}"
+
+
+def _trigger_id(given: str) -> str:
+    try:
+        spelt = identifier(string_of(given, "id"), what="id")
+    except FrameRefused as error:
+        raise UsageError(error.message) from error
+    if spelt != given:  # The app would not find the webhook's id in its database.
+        raise UsageError(f"the id {given!a:.60} is not in Unicode's form NFC", remedy="use a UUID")
+    return spelt
+
+
+def _trigger_path(given: str) -> str:
+    return f"/v1/triggers/{_quoted(_trigger_id(given))}"
+
+
+def _given(user: str | None, room: str | None) -> dict[str, str]:
+    """Return those of a trigger's two names that are given, as gateways spell them."""
+    names = {} if user is None else {"user": user_of(user)}
+    return names if room is None else {**names, "room": topic_of(room)}
+
+
+def _awaited(user: str | None, room: str | None) -> dict[str, str]:
+    if user is None and room is None:
+        raise UsageError("a trigger waits for a user or a room", remedy="give user=, room= or both")
+    return _given(user, room)
+
+
+def _query(parameters: Mapping[str, str]) -> list[str]:
+    return [f"{name}={_quoted(value)}" for name, value in parameters.items()]
+
+
+def _warn_of_patterns(names: Iterable[str], advice: str) -> None:
+    """Warn at the app's line if a name looks like a token's pattern. It is a valid name too."""
+    name = next((one.removeprefix("room:") for one in names if one.endswith("*")), None)
+    if name is None:
+        return
+    level, frame = 1, inspect.currentframe()
+    while frame and frame.f_globals.get("__name__", "").startswith("presence_actors."):
+        level, frame = level + 1, frame.f_back
+    message = f'"{name}" means exactly that name here: only tokens take * as a pattern. {advice}.'
+    warnings.warn(message, stacklevel=level)
 
 
 def _parts(

@@ -20,6 +20,8 @@ __all__ = [
     "Privacy",
     "RoomCount",
     "RoomState",
+    "Trigger",
+    "Triggers",
 ]
 
 T = TypeVar("T")
@@ -61,6 +63,23 @@ class RoomCount(msgspec.Struct, frozen=True):
     devices: int
 
 
+class Trigger(msgspec.Struct, frozen=True, kw_only=True):
+    """A trigger of `when_gone` whose webhook the app has not yet accepted."""
+
+    id: str
+    user: str | None = None
+    room: str | None = None
+    after_ms: int
+    #: When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it.
+    set_at: int
+    zone: str
+    #: `leave`, `after`, `contact`, `returns`, `shard`, `receiver` or `sender`.
+    waits_for: str
+    #: As in `Gone`.
+    reason: str | None = None
+    left_at: int | None = None
+
+
 class Page(msgspec.Struct, Generic[T], frozen=True, kw_only=True):
     """One answer of a route that lists."""
 
@@ -79,6 +98,12 @@ class RoomsPage(Page[RoomCount], frozen=True, kw_only=True):
     """One answer of `GET /v1/rooms`."""
 
     items: list[RoomCount] = msgspec.field(name="rooms")
+
+
+class TriggersPage(Page[Trigger], frozen=True, kw_only=True):
+    """One answer of `GET /v1/triggers`."""
+
+    items: list[Trigger] = msgspec.field(name="triggers")
 
 
 class _Listing(Generic[T]):
@@ -136,6 +161,28 @@ class BlockingOccupiedRooms(OccupiedRooms):
     """`OccupiedRooms` for `for`."""
 
     def __iter__(self) -> Generator[RoomCount]:
+        return iterate(self._items())
+
+
+class Triggers(_Listing[Trigger]):
+    """The armed triggers. Iterating fetches them page by page.
+
+    Attributes:
+        complete: Set at the end of an iteration, unless triggers may have been missing from it.
+    """
+
+
+class AsyncTriggers(Triggers):
+    """`Triggers` for `async for`."""
+
+    def __aiter__(self) -> AsyncGenerator[Trigger]:
+        return self._items()
+
+
+class BlockingTriggers(Triggers):
+    """`Triggers` for `for`."""
+
+    def __iter__(self) -> Generator[Trigger]:
         return iterate(self._items())
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Iterable, Sequence
-from typing import Final, Literal, Protocol
+from typing import ClassVar, Final, Literal, Protocol
 
 import msgspec
 
@@ -12,7 +12,7 @@ from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import PresenceError
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["Headers", "StatusChange", "WebhookRefused", "verify"]
+__all__ = ["Gone", "Headers", "StatusChange", "WebhookRefused", "read"]
 
 #: How far a request's time may be from ours, as in the libraries of Standard Webhooks.
 _TOLERANCE_S: Final = 300
@@ -37,6 +37,8 @@ class WebhookRefused(PresenceError):
 class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
     """A user has become `online`, `away`, `dnd` or `offline`. It may arrive late, or again."""
 
+    type: ClassVar[Literal["presence.status"]] = "presence.status"
+
     namespace: str
     user: str
     status: UserStatus
@@ -49,18 +51,45 @@ class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
     as_of: int | None = None
     #: Whether you can act on it. An uncertain `offline` is later confirmed or corrected.
     certain: bool = True
+    #: How an `offline` user has left, such as `left` or `timeout`, if the service knows.
+    reason: str | None = None
 
     def __post_init__(self) -> None:
         if self.as_of is not None:  # A service of 0.2.0 sends no `certain`.
             msgspec.structs.force_setattr(self, "certain", False)  # noqa: FBT003  # a value
 
 
-class _Notification(msgspec.Struct, frozen=True):
-    type: Literal["presence.status"]
+class Gone(msgspec.Struct, frozen=True, kw_only=True):
+    """A trigger of `when_gone` has fired. It may arrive late, or again."""
+
+    type: ClassVar[Literal["presence.gone"]] = "presence.gone"
+
+    id: str
+    namespace: str
+    #: None if the trigger has waited for an empty room.
+    user: str | None = None
+    #: Without `room:`. None if the trigger has waited until the user is offline.
+    room: str | None = None
+    #: That of the last leave, such as `left` or `timeout`. None if nobody was seen there.
+    reason: str | None = None
+    #: The time of that leave in milliseconds since 1970, if the service knows it.
+    left_at: int | None = None
+
+
+class _StatusBody(msgspec.Struct, frozen=True, tag=StatusChange.type):
     data: StatusChange
 
 
-def verify(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -> StatusChange:
+class _GoneBody(msgspec.Struct, frozen=True, tag=Gone.type):
+    data: Gone
+
+
+_BODY: Final[msgspec.json.Decoder[_StatusBody | _GoneBody]] = msgspec.json.Decoder(
+    _StatusBody | _GoneBody
+)
+
+
+def read(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -> StatusChange | Gone:
     """Return the notification of a request that one of the keys has signed.
 
     Raises:
@@ -80,6 +109,8 @@ def verify(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -
     if not any(hmac.compare_digest(a.encode(), b) for a in ours for b in signatures.split()):
         raise WebhookRefused("no signature matches; check the key, and pass the body unparsed")
     try:
-        return msgspec.json.decode(body, type=_Notification).data
+        return _BODY.decode(body).data
     except ValueError as error:
-        raise WebhookRefused(f"the body is signed, but is no status change: {error}") from error
+        raise WebhookRefused(
+            f"the body is signed, but is no status change and no trigger: {error}"
+        ) from error

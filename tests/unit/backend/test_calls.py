@@ -9,6 +9,7 @@ import pickle
 import re
 import subprocess
 import sys
+import uuid
 from itertools import islice
 from urllib.parse import unquote
 
@@ -133,6 +134,9 @@ def test_each_route_for_app_servers_has_a_call(scripted):
         lambda: backend.kick("x", ref="y"),
         lambda: list(backend.online()),
         lambda: list(backend.rooms()),
+        lambda: backend.when_gone("x", user="y"),
+        lambda: backend.cancel_when_gone("x", user="y"),
+        lambda: list(backend.triggers()),
         lambda: backend.read_rooms(["x"]),
         lambda: list(backend.changes(users=["x"])),
     ):
@@ -240,6 +244,9 @@ def test_a_stream_doubts_while_it_is_lost_and_resumes_with_the_net_changes(scrip
         (lambda backend: backend.publish("x", "y", rooms={"z": {"a": object()}}), "JSON"),
         (lambda backend: backend.set_intent("x", until=dt.datetime(2030, 1, 1)), "time zone"),  # noqa: DTZ001
         (lambda backend: backend.revoke_token("x", until=1_800_000_000), "not seconds"),
+        (lambda backend: backend.when_gone(uuid.UUID(int=1), user="x"), "convert ids with str"),
+        (lambda backend: backend.when_gone("s", user="x", after_s=dt.timedelta(1)), "of seconds"),
+        (lambda backend: backend.when_gone("s", user="x", after_s=float("nan")), "of seconds"),
         (lambda backend: backend.changes(), "nothing to follow"),
         (lambda backend: backend.changes(users=[f"{n:099}" for n in range(999)]), "several"),
     ],
@@ -249,11 +256,30 @@ def test_a_mistake_is_named_before_anything_is_sent(scripted, mistake, cause):
         mistake(scripted()[0])
 
 
+@pytest.mark.parametrize(
+    ("call", "advice", "sent"),
+    [
+        (lambda one: next(one.changes(rooms=["a", "table-*"])), "when_gone", "room%3Atable-%2A"),
+        (lambda one: next(one.changes(users=["table-*"])), "webhooks", "users=table-%2A"),
+        (lambda one: one.when_gone("s", room="table-*"), "for each room", "triggers/s"),
+    ],
+)
+def test_a_name_like_a_pattern_is_sent_with_a_warning_at_the_apps_line(
+    scripted, call, advice, sent
+):
+    backend, script = scripted((200, {}))
+    with pytest.warns(UserWarning, match=rf'^"table-\*" means exactly.*{advice}') as caught:
+        call(backend)
+    assert [one.filename for one in caught] == [__file__]
+    assert script.requests[0].url.endswith(sent)
+
+
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 def test_a_pickle_has_the_key_and_a_repr_has_not(kind):
     backend = kind("wss://a.invalid/p/ws", key=f"{KEY}\n", webhook_key=KEY, namespace="shop")
     copy = pickle.loads(pickle.dumps(backend))  # noqa: S301
     assert TokenVerifier(KEY.encode()).verify(copy.token("x")).namespace == "shop"
+    assert copy.namespace == "shop"
     assert repr(copy) == f"{kind.__name__}(['https://a.invalid/p'], namespace='shop')"
     assert KEY not in repr(vars(copy))
 
