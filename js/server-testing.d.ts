@@ -1,11 +1,11 @@
-import type { Backend, Status } from "./server.js"
+import type { Backend, LeaveReason, Status } from "./server.js"
 
 export interface ServerOptions {
   /** Each node has its own URL. A cut needs 2. Default: 1. */
   nodes?: number
   /** The secret of tokens. With null, the token `dev:NAME` is enough. Default: a random one. */
   key?: string | null
-  /** Where status changes are sent. */
+  /** Where status changes and triggers are sent. */
   webhook?: string
   /** The secret that signs them. Default: a random one. */
   webhookKey?: string
@@ -32,6 +32,11 @@ export interface Server {
   readonly webhookKey: string
   /** Resolve when `backend` reads that status, and reject if it does not in time. Default: 10 s. */
   waitFor(user: string, status: Status["status"], options?: { timeoutMs?: number }): Promise<Status>
+  /**
+   * Post the webhook of an armed trigger now, whether or not its user is there, and end the trigger.
+   * Resolves once the app has answered, and rejects unless that was with 2xx. Default `reason`: `left`.
+   */
+  fire(id: string, options?: { reason?: LeaveReason | null; namespace?: string }): Promise<void>
   /** Cut a node off from the others, by default the last one. */
   cut(node?: number): Promise<void>
   /** End all cuts. */

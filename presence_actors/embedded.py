@@ -15,6 +15,7 @@ import os
 import secrets
 import threading
 import time
+import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -27,12 +28,18 @@ from aiohttp import web_app
 
 from presence_actors.actors.one_process import OneProcessZone
 from presence_actors.actors.settings import Secret, Settings
-from presence_actors.backend import Backend
+from presence_actors.backend import Backend, Trigger
 from presence_actors.client import Status, blocking
 from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.core.effects import NotifyGone
+from presence_actors.core.events import NoticeAnswered
+from presence_actors.core.ids import ShardId, UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.process import raise_descriptor_limit
+from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["Server"]
@@ -40,6 +47,8 @@ __all__ = ["Server"]
 #: The default of a key, for which each server draws its own.
 _RANDOM: Final[Any] = msgspec.UNSET
 _POLL_SECONDS: Final = 0.02
+#: How long a replica may take to learn of a command that another has answered.
+_SPREAD_SECONDS: Final = 1.0
 _DAY_SECONDS: Final = 86_400
 
 
@@ -258,6 +267,51 @@ class Server:
                 raise TimeoutError(f"{user} {instead}, after {timeout_s:g} s")
             time.sleep(_POLL_SECONDS)
 
+    def fire(
+        self,
+        id: str,  # noqa: A002  # its name
+        *,
+        reason: str | None = "left",
+        namespace: str = DEFAULT_NAMESPACE,
+    ) -> None:
+        """Post the webhook of an armed trigger now, whether or not its user is there, and end it.
+
+        It blocks until the app has answered. So if the app runs in the caller's event loop, call
+        it with `asyncio.to_thread`.
+
+        Raises:
+            UsageError: The server has no webhook, or not exactly one armed trigger has the id.
+            PresenceError: The app has not answered with 2xx. The trigger stays armed.
+        """
+        if not (url := self._config.webhook):
+            raise UsageError("the server has no webhook", remedy="give the app's URL as webhook=")
+        with Backend(self.urls, key=self.token_key, namespace=namespace) as tenant:
+            found = _armed(tenant, id, are_some=True)
+            if not found:
+                raise UsageError(
+                    f"no trigger {id!r} is armed in the namespace {namespace!r}; "
+                    "it was never set, was cancelled, or has fired"
+                )
+            if len(found) > 1:
+                raise UsageError(
+                    f"several triggers have the id {id!r}", remedy="never use an id twice"
+                )
+            user, room, now = found[0].user, found[0].room, WallMs(int(time.time() * 1_000))
+            notify = NotifyGone(
+                shard=ShardId(0),
+                id=uuid.uuid4().hex,
+                namespace=namespace,
+                trigger=id,
+                user=None if user is None else UserId(user),
+                room=room,
+                reason=reason,
+                left_at=None if reason is None else now,
+                at=now,
+            )
+            self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))
+            tenant.cancel_when_gone(id, user=user, room=room)
+            _armed(tenant, id, are_some=False)
+
     def cut(self, node: int | None = None) -> None:
         """Cut a node, by default the last, off from the others until `heal`.
 
@@ -320,6 +374,32 @@ class Server:
         # It has no public way to release them.
         with contextlib.suppress(AttributeError):
             web_app._cached_build_middleware.cache_clear()  # noqa: SLF001
+
+
+def _armed(backend: Backend, trigger: str, *, are_some: bool) -> list[Trigger]:
+    """Return the triggers with an id, as soon as there are some or none, as expected."""
+    deadline = time.monotonic() + _SPREAD_SECONDS
+    while True:
+        found = list(backend.triggers(id=trigger))
+        if bool(found) == are_some or time.monotonic() > deadline:
+            return found
+        time.sleep(_POLL_SECONDS)
+
+
+async def _post(url: str, keys: Sequence[bytes], notify: NotifyGone) -> None:
+    """Post a webhook once, with the service's own sender. Raise unless the app accepts it."""
+    answers: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
+    sender = WebhookSender(url, keys, answered=answers.put_nowait)
+    try:
+        sender.send(notify)
+        answer = await answers.get()
+    finally:
+        await sender.close()
+    if not answer.taken:
+        raise PresenceError(
+            f"the app has not accepted the webhook of {notify.trigger!r} ({answer.reason}), "
+            "so the trigger stays armed"
+        )
 
 
 def _key(given: str | bytes) -> bytes:

@@ -4,7 +4,7 @@
 // could cut it, and the operating system ends it if the test run dies.
 
 import { spawn } from "node:child_process"
-import { randomBytes } from "node:crypto"
+import { randomBytes, randomUUID } from "node:crypto"
 import { mkdtemp, rm, writeFile } from "node:fs/promises"
 import { tmpdir } from "node:os"
 import { join } from "node:path"
@@ -13,12 +13,21 @@ import { createInterface } from "node:readline"
 
 import { listOf, optionsOf } from "./arguments.js"
 import { Backend } from "./calls.js"
-import { UsageError } from "./errors.js"
+import { messageOf, UsageError } from "./errors.js"
+import { webhookVerifiers } from "./keys.js"
+import { withoutNulls } from "./results.js"
 import { sleep } from "./transport.js"
 
-/** @import * as Api from "../server-testing.js" */
+/**
+ * @import * as Api from "../server-testing.js"
+ * @import { TriggerTarget } from "../server.js"
+ */
 
 const POLL_MS = 20
+/** How long a replica may take to learn of a command that another has answered. */
+const SPREAD_MS = 1_000
+/** As long as the service waits for an app's answer. */
+const ANSWER_MS = 15_000
 const LOG_CHARACTERS_MAX = 4_000
 
 /** @type {typeof Api.startServer} */
@@ -37,7 +46,7 @@ export const startServer = async (options = {}) => {
     }
     const child = new Child([...listOf(command, "command"), "serve", ...keyFlags, ...flagsOf(options)])
     try {
-      return serverOf(child, JSON.parse(await child.line()), keys)
+      return serverOf(child, JSON.parse(await child.line()), keys, options.webhook)
     } catch (error) {
       await child.stop().catch(() => {})
       throw error
@@ -60,9 +69,10 @@ const flagsOf = ({ nodes = 1, webhook, origins = [], knobs = {}, flags = [] }) =
  * @param {Child} child
  * @param {{ url: string, http_url: string, urls: string[] }} addresses
  * @param {Pick<Api.Server, "key" | "webhookKey">} keys
+ * @param {string | undefined} webhook
  * @returns {Api.Server}
  */
-const serverOf = (child, { url, http_url, urls }, keys) => {
+const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
   const backend = new Backend(urls, keys)
   return {
     url,
@@ -77,11 +87,59 @@ const serverOf = (child, { url, http_url, urls }, keys) => {
         if (performance.now() > deadline) throw new Error(`${user} is ${found.status}, and not ${status}, after ${timeoutMs} ms`)
       }
     },
+    async fire(id, options = {}) {
+      const { reason = "left", namespace = "default" } = optionsOf(options, ["reason", "namespace"])
+      if (!webhook) throw new UsageError("the server has no webhook; give the app's URL as `webhook`")
+      const tenant = new Backend(urls, { key: keys.key, namespace })
+      const [trigger, another] = await armed(tenant, id, true)
+      if (!trigger) throw new UsageError(`no trigger "${id}" is armed in the namespace "${namespace}"; it was never set, was cancelled, or has fired`)
+      if (another) throw new UsageError(`several triggers have the id "${id}"; never use an id twice`)
+      const { user = null, room = null } = trigger
+      await post(webhook, keys.webhookKey, { id, namespace, user, room, reason, left_at: reason === null ? null : Date.now() })
+      await tenant.cancelWhenGone(id, /** @type {TriggerTarget} */ (withoutNulls({ user, room })))
+      await armed(tenant, id, false)
+    },
     cut: (node) => child.order(node === undefined ? "cut" : `cut ${Number(node)}`),
     heal: () => child.order("heal"),
     killGateway: (node) => child.order(`kill ${Number(node)}`),
     stop: () => child.stop(),
   }
+}
+
+/**
+ * Return the triggers with an id, as soon as there are some or none, as expected.
+ * @param {Backend} backend
+ * @param {string} id
+ * @param {boolean} areSome
+ */
+const armed = async (backend, id, areSome) => {
+  for (const deadline = performance.now() + SPREAD_MS; ; await sleep(POLL_MS)) {
+    const { items } = await backend.triggers({ id }).all()
+    if (items.length > 0 === areSome || performance.now() > deadline) return items
+  }
+}
+
+/**
+ * Post a `presence.gone` as the service does, and throw unless the app accepts it.
+ * @param {string} url
+ * @param {string} key
+ * @param {{ id: string, [field: string]: unknown }} data
+ */
+const post = async (url, key, data) => {
+  const [id, now] = [randomUUID(), new Date()]
+  const body = JSON.stringify({ type: "presence.gone", timestamp: now.toISOString(), data })
+  const headers = {
+    "content-type": "application/json",
+    "webhook-id": id,
+    "webhook-timestamp": `${Math.floor(now.getTime() / 1_000)}`,
+    "webhook-signature": webhookVerifiers(key).map((one) => one.sign(id, now, body)).join(" "),
+  }
+  const refused = (/** @type {string} */ why) => new Error(`the app has not accepted the webhook of "${data.id}" (${why}), so the trigger stays armed`)
+  const answer = await fetch(url, { method: "POST", headers, body, redirect: "manual", signal: AbortSignal.timeout(ANSWER_MS) }).catch((error) => {
+    throw refused(messageOf(error.cause ?? error))
+  })
+  await answer.body?.cancel()
+  if (!answer.ok) throw refused(`status ${answer.status}`)
 }
 
 /** The server's process. It answers each order with one line. */

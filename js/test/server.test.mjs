@@ -21,8 +21,9 @@ const inAnHour = () => new Date(Date.now() + 3_600_000)
 
 const webhooks = []
 const receiver = createServer(async (request, response) => {
-  webhooks.push({ headers: request.headers, body: await buffer(request) })
-  response.end()
+  const body = await buffer(request)
+  webhooks.push({ headers: request.headers, body })
+  response.writeHead(body.includes("unwanted") ? 500 : 200).end()
 })
 let server, presence
 
@@ -122,6 +123,35 @@ test("rooms are listed and read together, unless the gateway is too old for that
   await until(async () => (await list()).items.length)
   assert.deepEqual(await list(), { items: [{ room: "ticket:1", users: 1, devices: 1 }], complete: true })
   assert.deepEqual(Array.from(await read(), ([name, room]) => [name, ...room.who().keys()]), [["ticket:1", "viewer"], ["ticket:2"]])
+})
+
+test("a trigger is listed, cancelled, or fired without a wait", { skip: process.env.PRESENCE_IS_OLDER }, async () => {
+  const shop = new Backend(server.urls, { key: server.key, namespace: "shop" })
+  const lastGone = () => {
+    const { headers, body } = webhooks.findLast((one) => one.body.includes("presence.gone"))
+    return presence.readWebhook(headers, body)
+  }
+  const [target, afterMs] = [{ user: "eve", room: "table/1" }, 3_600_000]
+  for (const id of ["seat", "unwanted", "twice"]) await presence.whenGone(id, { ...target, afterMs })
+  await presence.whenGone("twice", { user: "eve", afterMs })
+  await shop.whenGone("game", { room: "room:user:1", afterMs })
+
+  await server.fire("seat")
+  const { left_at, ...gone } = await lastGone()
+  assert.deepEqual(gone, { type: "presence.gone", id: "seat", namespace: "default", ...target, reason: "left" })
+  assert.ok(Math.abs(left_at - Date.now()) < 10_000)
+  await assert.rejects(server.fire("seat"), /UsageError: no trigger "seat"/)
+  await assert.rejects(server.fire("twice"), /UsageError: several triggers/)
+  await assert.rejects(server.fire("unwanted"), /status 500.*stays armed/)
+  await server.fire("game", { namespace: "shop", reason: null })
+  assert.deepEqual(await lastGone(), { type: "presence.gone", id: "game", namespace: "shop", room: "room:user:1" })
+  assert.deepEqual(await shop.triggers().all(), { items: [], complete: true })
+
+  await presence.cancelWhenGone("twice", target)
+  await until(async () => (await presence.triggers(target).all()).items.length === 1)
+  const [{ id, after_ms }] = (await presence.triggers(target).all()).items
+  assert.deepEqual([id, after_ms], ["unwanted", afterMs])
+  await assert.rejects(presence.whenGone("soon", { ...target, afterMs: 15 }), /RequestRefused: .*after/)
 })
 
 test("5,000 calls at once all succeed", { skip: !process.env.LONG && "only in the long run" }, async () => {

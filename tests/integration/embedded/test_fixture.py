@@ -15,6 +15,36 @@ from tests.project_files import ROOT, text_of
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 
+#: The fixture `app` that the page leaves to its reader.
+_APP = """
+import http.server, threading
+import pytest
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        del self.server.taken[self.server.presence.read_webhook(self.headers, body).id]
+        self.send_response_only(204)
+        self.end_headers()
+
+class App(http.server.HTTPServer):
+    def take_seat(self, user, table):
+        self.presence.when_gone("seat-1", user=user, room=table)
+        self.taken = {"seat-1": user}
+
+    def seats(self):
+        return list(self.taken)
+
+@pytest.fixture
+def app():
+    with App(("127.0.0.1", 0), Handler) as app:
+        app.webhook_url = f"http://127.0.0.1:{app.server_port}/"
+        threading.Thread(target=app.serve_forever, daemon=True).start()
+        yield app
+        app.shutdown()
+"""
+
+
 def documented(language):
     return "\n".join(re.findall(rf"(?s)```{language}\n(.*?)```", text_of(ROOT / "docs/testing.md")))
 
@@ -37,8 +67,8 @@ def run_pytest(folder, source, *flags):
 
 
 def test_the_documented_tests_pass_in_parallel_without_ray(tmp_path):
-    source = "import sys; sys.modules['ray'] = None\n" + documented("python")
-    assert "\n4 passed in" in run_pytest(tmp_path, source, "-n2")
+    source = "import sys; sys.modules['ray'] = None\n" + _APP + documented("python")
+    assert "\n5 passed in" in run_pytest(tmp_path, source, "-n2")
 
 
 def test_a_suite_without_the_fixture_imports_nothing_of_the_service(tmp_path):
