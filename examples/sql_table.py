@@ -23,10 +23,10 @@ UPSERT = """INSERT INTO presence VALUES (%s, %s, %s, %s) ON CONFLICT (user_id) D
 async def take(request: Request) -> Response:
     """Store a change, unless it is repeated or a newer one has overtaken it."""
     try:
-        change = presence.verify_webhook(request.headers, await request.body())
+        change = presence.read_webhook(request.headers, await request.body())
     except WebhookRefused as refused:
         return Response(str(refused), 401)
-    if change.namespace == "default":
+    if change.type == "presence.status" and change.namespace == presence.namespace:
         async with await AsyncConnection.connect(DATABASE) as database:
             row = (change.user, change.status.value, change.number, change.at)
             await database.execute(UPSERT + "presence.number < excluded.number", row)

@@ -60,9 +60,9 @@ def test_colleagues_see_each_other_and_the_model_keeps_the_newest_status(reader)
         with contextlib.closing(sqlite3.connect(reader.folder / "db.sqlite3")) as database:
             return dict(database.execute("SELECT user_id, status FROM online_presence"))
 
-    def report_late(user):
-        data = {"namespace": "default", "user": user, "status": "dnd", "previous": "online"}
-        body = json.dumps({"type": "presence.status", "data": data | {"number": 1, "at": 1}})
+    def report_late(user, namespace="default", number=1):
+        data = {"namespace": namespace, "user": user, "status": "dnd", "previous": "online"}
+        body = json.dumps({"type": "presence.status", "data": data | {"number": number, "at": 1}})
         now, signer = datetime.now(UTC), Webhook((reader.folder / "hook.key").read_text().strip())
         headers = {
             "id": "1",
@@ -85,5 +85,6 @@ def test_colleagues_see_each_other_and_the_model_keeps_the_newest_status(reader)
         until(lambda: stored() == {1: "offline", 2: "online"}, within_s=10, what="ann is out")
     until(lambda: stored() == {1: "offline", 2: "offline"}, within_s=10, what="both have left")
     assert report_late("1") == report_late("99") == report_late("viewer") == 204
+    assert report_late("1", namespace="staging", number=2**60) == 204
     assert stored() == {1: "offline", 2: "offline"}
     assert isinstance(ask("permit", Cookie=cho), str), "a user without a group gets a permit too"
