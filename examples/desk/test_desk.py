@@ -3,16 +3,19 @@
 import asyncio
 import contextlib
 import json
+import math
 import os
 import subprocess
 import sys
 import time
 import urllib.request
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 
 from presence_actors.actors.cluster import Cluster
+from presence_actors.backend import Backend
 from presence_actors.config import ClusterConfig
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
@@ -49,6 +52,16 @@ def answers(url):
     return False
 
 
+def status_of(url):
+    """Return the status of the answer to a POST."""
+    try:
+        answer = urllib.request.urlopen(url, b"text", timeout=10)  # noqa: S310
+    except HTTPError as refused:
+        answer = refused
+    with answer:
+        return answer.status
+
+
 class Agent:
     """One agent's window."""
 
@@ -56,10 +69,10 @@ class Agent:
         self.name, self.page = name, page
 
     @classmethod
-    async def arrive(cls, browser, url, name):
+    async def arrive(cls, browser, url, name, query=""):
         agent = cls(name, await browser.window())
         await agent.page.say("Page.addScriptToEvaluateOnNewDocument", source=f"{{{PROBE}}}")
-        await agent.page.open(f"{url}/?as={name}")
+        await agent.page.open(f"{url}/?as={name}{query}")
         await agent.sees(name, "At work", within_s=60)
         return agent
 
@@ -77,6 +90,11 @@ class Agent:
     async def take_next(self):
         await self.click("[name=next]")
         await self.reads("main li", f"{self.name} took it")
+        await self.reads("[data-lock]", "Locked for you")
+
+    async def open(self, ticket):
+        await self.click(f"[data-ticket='{ticket}']")
+        await self.reads("main > small", f"#{ticket}")
 
     async def reload(self, seconds):
         await self.page.look(f"sessionStorage.reloadMs = {seconds * 1000}; window.isOld = true")
@@ -108,7 +126,7 @@ class DeskFile:
         self.path = folder / "desk.json"
 
     def read(self):
-        empty = {"tickets": [], "agents": {}}
+        empty = {"tickets": [], "agents": {}, "locks": {}, "releases": []}
         return json.loads(self.path.read_text()) if self.path.exists() else empty
 
     def status(self, agent):
@@ -116,6 +134,13 @@ class DeskFile:
 
     def tickets(self, agent):
         return [one["id"] for one in self.read()["tickets"] if one["agent"] == agent]
+
+    def locks(self):
+        """Return the agent, the ticket and the id of each lock."""
+        return {(one["agent"], ticket, one["id"]) for ticket, one in self.read()["locks"].items()}
+
+    def locked(self, agent):
+        return sorted(ticket for holder, ticket, _ in self.locks() if holder == agent)
 
     def losses(self):
         """Return the agent, the ticket and the time of each reassignment."""
@@ -141,7 +166,9 @@ class Office(contextlib.ExitStack):
         self.agents = {}
         #: When each agent left, in milliseconds since 1970.
         self.left = {}
-        self.cluster = self.app = None
+        #: {(agent, ticket): when she left it}, and the locks of those who are on their tickets.
+        self.left_ticket, self.held = {}, set()
+        self.browser = self.cluster = self.app = None
         self.callback(self.stop_service)
         self.callback(self.kill_app)
 
@@ -188,14 +215,47 @@ class Office(contextlib.ExitStack):
     async def leave(self, name, how):
         assert self.file.tickets(name), f"{name} has lost all tickets while still there"
         self.left[name] = time.time() * 1000
+        self.note_leaving_ticket(name)
         await how(self.agents[name])
+
+    def note_leaving_ticket(self, name):
+        self.check_locks()
+        (lock,) = (one for one in self.held if one[0] == name)
+        self.held.remove(lock)
+        self.left_ticket[lock[:2]] = time.time() * 1000
+
+    async def move(self, name, ticket):
+        """She opens another ticket, and stays online."""
+        self.note_leaving_ticket(name)
+        await self.agents[name].open(ticket)
+
+    async def until_locked(self, name, ticket):
+        await soon(f"{name} has {ticket}", lambda: ticket in self.file.locked(name))
+        self.held |= {one for one in self.file.locks() if one[:2] == (name, ticket)}
+
+    def check_locks(self):
+        releases = self.file.read()["releases"]
+        for one in releases:
+            assert one["at"] >= self.left_ticket.get((one["agent"], one["ticket"]), math.inf), one
+        assert len({(one["agent"], one["ticket"]) for one in releases}) == len(releases), releases
+        assert self.held <= self.file.locks()
+
+    async def until_unlocked(self, within_s):
+        """Wait until exactly those have a lock who are still on its ticket."""
+
+        def is_done():
+            self.check_locks()
+            return self.file.locks() == self.held
+
+        await soon("the locks of those who left are released", is_done, within_s)
+        assert len(self.file.read()["releases"]) == len(self.left_ticket)
 
     async def until_reassigned(self, *names, within_s):
         for name in names:
             await soon(f"{name} is reassigned", lambda n=name: not self.file.tickets(n), within_s)
         losses = self.file.losses()
         for name, ticket, at in losses:
-            assert at >= self.left.get(name, float("inf")), f"{name} was there, and lost {ticket}"
+            assert at >= self.left.get(name, math.inf), f"{name} was there, and lost {ticket}"
         assert len({loss[:2] for loss in losses}) == len(losses), f"lost twice: {losses}"
 
 
@@ -203,6 +263,44 @@ async def reloads(office):
     await office.leave("dave", Agent.close_tab)
     await asyncio.gather(*(office.agents[name].reload(s) for name, s in RELOAD_S.items()))
     await office.until_reassigned("dave", within_s=30)
+    await office.until_unlocked(within_s=30)
+
+
+async def second_tabs(office):
+    """Alice closes her second tab, and Carol her first. Then Bob leaves his ticket."""
+    for name in ("alice", "carol"):
+        (ticket,) = office.file.locked(name)
+        second = await Agent.arrive(office.browser, office.url, name, f"&ticket={ticket}")
+        await second.reads("[data-lock]", "Locked for you")
+        if name == "carol":
+            second, office.agents[name] = office.agents[name], second
+        await second.close_tab()
+    # By the end of Bob's 15 s, the closed tabs have been out of their rooms for longer.
+    await asyncio.sleep(20)
+    await office.move("bob", "110")
+    await office.until_locked("bob", "110")
+    await office.until_unlocked(within_s=20)
+    release = office.file.read()["releases"][-1]
+    assert (release["agent"], release["reason"]) == ("bob", "left")
+    assert 0 <= release["left_at"] - office.left_ticket["bob", release["ticket"]] < 3_000
+    assert 15_000 <= release["at"] - release["left_at"] <= 17_000
+
+
+async def a_killed_app(office):
+    """Bob leaves his ticket while nobody takes the webhook."""
+    office.kill_app()
+    await office.move("bob", "111")
+    with Backend(office.cluster.gateway_urls, key=TOKEN_KEY) as presence:
+
+        def has_failed():
+            waits = presence.triggers(user="bob", room="ticket:110")
+            return [one.waits_for for one in waits] == ["receiver"]
+
+        await soon("the webhook is due", has_failed)
+    await asyncio.sleep(2)
+    await asyncio.to_thread(office.start_app)
+    await office.until_locked("bob", "111")
+    await office.until_unlocked(within_s=30)
 
 
 async def a_cut(office):
@@ -220,9 +318,11 @@ async def a_cut(office):
     await alice.sees("erin", "Unreachable", within_s=30)
     assert office.file.status("erin") != "offline"
     assert all(map(office.file.tickets, ("erin", "felix")))
+    assert all(map(office.file.locked, ("erin", "felix")))
     await alice.photograph(office.folder / "desk-cut.png")
     await asyncio.to_thread(office.cluster.heal)
     await office.until_reassigned("erin", "felix", within_s=60)
+    await office.until_unlocked(within_s=60)
 
 
 async def a_killed_gateway(office):
@@ -239,6 +339,7 @@ async def a_killed_gateway(office):
     await asyncio.sleep(4)  # His webhook is due, and fails.
     await asyncio.to_thread(office.start_app)
     await office.until_reassigned("henry", "grace", within_s=120)
+    await office.until_unlocked(within_s=120)
 
 
 async def a_restart(office):
@@ -247,6 +348,7 @@ async def a_restart(office):
     await office.leave("iris", Agent.close_tab)
     await asyncio.to_thread(office.start_service)
     await office.until_reassigned("iris", within_s=120)
+    await office.until_unlocked(within_s=30)
 
 
 async def a_bad_day(chromium, tmp_path):
@@ -255,14 +357,16 @@ async def a_bad_day(chromium, tmp_path):
         await asyncio.gather(*map(asyncio.to_thread, (office.start_service, office.start_app)))
         await asyncio.to_thread(wait_until_healthy, office.cluster)
         async with Chromium(chromium, tmp_path / "profile") as browser:
+            office.browser = browser
             for name in names:
                 office.agents[name] = await Agent.arrive(browser, office.url, name)
             for name, agent in office.agents.items():
                 await soon(f"{name} has arrived", lambda n=name: office.file.status(n) == "online")
                 await agent.take_next()
+                await office.until_locked(name, *office.file.tickets(name))
             assert [agent.page.complaints for agent in office.agents.values()] == [[]] * len(names)
 
-            for fault in (reloads, a_cut, a_killed_gateway, a_restart):
+            for fault in (reloads, second_tabs, a_killed_app, a_cut, a_killed_gateway, a_restart):
                 await fault(office)
 
             # Each page shows the truth without a reload, and nothing more happens.
@@ -275,6 +379,11 @@ async def a_bad_day(chromium, tmp_path):
                     await office.agents[name].reads(f"[aria-label=Yours] [data-ticket='{ticket}']")
             await asyncio.sleep(5)
             await office.until_reassigned(*office.left, within_s=0)
+            await office.until_unlocked(within_s=0)
+            assert sorted(name for name, _, _ in office.held) == sorted(RELOAD_S)
+            for one in office.file.read()["releases"]:
+                late_s = (one["at"] - office.left_ticket[one["agent"], one["ticket"]]) / 1000
+                print(f"{one['agent']} lost a lock after {late_s:.0f} s: {one.get('reason')}")
             for name, ticket, at in office.file.losses():
                 print(f"{name} lost {ticket} {(at - office.left[name]) / 1000:.0f} s after leaving")
             assert sum(len(office.file.tickets(name)) for name in RELOAD_S) == len(names)
@@ -316,11 +425,22 @@ async def a_quiet_day(chromium, tmp_path):
             assert (file.tickets("alice"), file.tickets("bob")) == (["102"], ["101"])
             await alice.click("[data-ticket='101']")
             await bob.reads("main [aria-label=alice]")
+
+            # Only he who opened it first may write.
+            await alice.reads("[data-lock]", "Locked for bob")
+            await bob.click("textarea")
+            await bob.page.say("Input.insertText", text="We have sent the mail again.")
+            await bob.click("[name=save]")
+            await alice.reads("textarea:disabled", "We have sent the mail again.")
+            assert await asyncio.to_thread(status_of, f"{url}/api/draft?as=alice&id=101") == 409
             await bob.photograph(tmp_path / "desk-wide.png")
             await bob.photograph(tmp_path / "desk-narrow.png", width=375)
 
             await bob.end_shift()
             await alice.reads("main", "bob left, so it went to alice")
+            await alice.reads("[data-lock]", "Locked for you", within_s=20)
+            await alice.reads("[data-lock]", "bob had it until")
+            await alice.photograph(tmp_path / "desk-unlocked.png")
             assert alice.page.complaints == bob.page.complaints == []
 
         with the_command(port, tmp_path):
@@ -330,6 +450,7 @@ async def a_quiet_day(chromium, tmp_path):
             # Nobody is left to take them.
             await alice.end_shift()
             await soon("the queue has all", lambda: len(file.tickets(None)) == 12, within_s=90)
+            await soon("nothing is locked", lambda: not file.locks())
 
 
 def test_agents_see_viewers_and_their_tickets_outlive_the_command(browser_program, tmp_path):  # noqa: F811
@@ -338,5 +459,5 @@ def test_agents_see_viewers_and_their_tickets_outlive_the_command(browser_progra
 
 @pytest.mark.ray
 @pytest.mark.timeout(1200)
-def test_faults_move_the_tickets_of_those_who_left_once_and_no_others(browser_program, tmp_path):  # noqa: F811
+def test_faults_take_tickets_and_locks_once_and_only_from_leavers(browser_program, tmp_path):  # noqa: F811
     asyncio.run(a_bad_day(browser_program, tmp_path))

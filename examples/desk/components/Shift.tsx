@@ -1,5 +1,6 @@
 "use client"
 
+import { useSearchParams } from "next/navigation"
 import { PresenceProvider, useMessage, usePresence, useRoom } from "presence-actors/react"
 import { useCallback, useEffect, useRef, useState } from "react"
 
@@ -49,19 +50,24 @@ function useDesk(me: string, initial: Desk) {
 function Workplace({ me, initial, onEnd }: { me: string; initial: Desk; onEnd: () => void }) {
   const { desk, quality, load } = useDesk(me, initial)
   const { error, connectionError } = usePresence()
-  const [openId, setOpenId] = useState(initial.tickets.find(({ agent }) => agent === me)?.id)
+  // The address names the open ticket, so that a reload returns to its room.
+  const openId = useSearchParams().get("ticket")
+  const open = (id: string) => history.replaceState(null, "", `?as=${me}&ticket=${id}`)
   const [refusal, setRefusal] = useState("")
 
-  async function take(id = "") {
-    const answer = await fetch(`/api/take?as=${me}&id=${id}`, { method: "POST" }).catch(() => undefined)
-    const text = (await answer?.text()) || "The desk does not answer. Try again."
-    setRefusal(answer?.ok ? "" : text)
-    if (answer?.ok) setOpenId(text)
+  /** Return the text of the answer, or show why there is none. */
+  async function ask(route: string, id: string, body?: string) {
+    const answer = await fetch(`/api/${route}?as=${me}&id=${id}`, { method: "POST", body }).catch(() => undefined)
+    const text = await answer?.text()
+    setRefusal(answer?.ok ? "" : text || "The desk does not answer. Try again.")
     await load()
+    return answer?.ok ? text : undefined
   }
+  const take = (id = "") => ask("take", id).then((taken) => taken && open(taken))
+  const ticket = desk.tickets.find(({ id }) => id === openId)
 
   const trouble = error?.message ?? (connectionError && "Reconnecting…") ??
-    (quality === "partial" && "A server is out of contact. No ticket moves until it is certain who has left.")
+    (quality === "partial" && "A server is out of contact. No ticket moves or unlocks until it is certain who has left.")
   return (
     <div className="desk">
       <header>
@@ -71,8 +77,10 @@ function Workplace({ me, initial, onEnd }: { me: string; initial: Desk; onEnd: (
       </header>
       {trouble && <p role="status">{trouble}</p>}
       {refusal && <p role="alert">{refusal} <button onClick={() => setRefusal("")}>Close</button></p>}
-      <TicketList me={me} tickets={desk.tickets} openId={openId} onOpen={setOpenId} />
-      <OpenTicket ticket={desk.tickets.find(({ id }) => id === openId)} onTake={take} />
+      <TicketList me={me} desk={desk} openId={openId} onOpen={open} />
+      {ticket
+        ? <OpenTicket me={me} desk={desk} ticket={ticket} onTake={take} onSave={(draft) => ask("draft", ticket.id, draft)} />
+        : <main><p className="hint">Open a ticket, or take the next one.</p></main>}
       <Team me={me} desk={desk} />
     </div>
   )

@@ -10,6 +10,8 @@ export interface Ticket {
   text: string
   /** Null while the ticket waits in the queue. */
   agent: string | null
+  /** Only the agent who has the ticket's lock may write it. */
+  draft?: string
   moves: { from: string | null; to: string | null; at: number }[]
 }
 
@@ -17,15 +19,18 @@ export interface Desk {
   tickets: Ticket[]
   /** The newest webhook about each agent. */
   agents: Record<string, { status: string; number: number }>
+  /** By ticket. Each lock has an id of its own, which is also that of its trigger. */
+  locks: Partial<Record<string, { id: string; agent: string }>>
+  /** The answer to "why have I lost my lock?" */
+  releases: { ticket: string; agent: string; reason?: string; left_at?: number; at: number }[]
 }
 
 const FILE = process.env.DESK_FILE ?? "desk.json"
 
 export function read(): Desk {
-  if (existsSync(/* turbopackIgnore: true */ FILE)) {
-    return JSON.parse(readFileSync(/* turbopackIgnore: true */ FILE, "utf8"))
-  }
-  return { tickets: samples.map((sample) => ({ ...sample, agent: null, moves: [] })), agents: {} }
+  const saved = existsSync(/* turbopackIgnore: true */ FILE) ? readFileSync(/* turbopackIgnore: true */ FILE, "utf8") : "{}"
+  const tickets = samples.map((sample) => ({ ...sample, agent: null, moves: [] }))
+  return { tickets, agents: {}, locks: {}, releases: [], ...JSON.parse(saved) }
 }
 
 /** Save all of a change or none of it. Nothing here awaits, so no other request comes between. */

@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 import subprocess
 import threading
+import uuid
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
@@ -19,16 +20,19 @@ from tests.integration.node.conftest import js_package, node  # noqa: F401  # fi
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
-TYPESCRIPT, TABLES, PYTHON, SEEMS_GONE = code_blocks("docs/acting.md")
+*TYPESCRIPT, PYTHON, TS_STATUSES, PY_STATUSES, SEEMS_GONE = code_blocks("docs/acting.md")
 DESK = ROOT / "examples/desk"
 KEYS = {"TOKEN_KEY": "t" * 32, "WEBHOOK_KEY": "w" * 32}
-#: Gives the route each line of its input as a request, and prints the status as Next.js would send.
+#: Takes each line as a call of `lock` or a request, and prints the status as Next.js would send it.
 _MAIN = """
 import { createInterface } from "node:readline"
+import { lock } from "./lib/locks"
 import { POST } from "./route"
+const run = (given) => Array.isArray(given)
+  ? lock(...given).then(() => new Response())
+  : POST(new Request("http://127.0.0.1/", { method: "POST", ...given }))
 for await (const line of createInterface({ input: process.stdin })) {
-  const request = new Request("http://127.0.0.1/", { method: "POST", ...JSON.parse(line) })
-  console.log(await POST(request).then(({ status }) => String(status), () => "500"))
+  console.log(await run(JSON.parse(line)).then(({ status }) => String(status), () => "500"))
 }
 """
 
@@ -36,8 +40,16 @@ for await (const line of createInterface({ input: process.stdin })) {
 class PythonApp:
     def __init__(self):
         self._names = {}
-        exec(PYTHON, self._names)  # noqa: S102
-        self._run(f"{TABLES}\nINSERT INTO tickets VALUES ('101', NULL)", script=True)
+        exec(PYTHON + PY_STATUSES, self._names)  # noqa: S102
+        tables = "{TABLE}; {TABLES}; INSERT INTO tickets VALUES ('101', NULL)"
+        self._run(tables.format_map(self._names), script=True)
+        self.lock = self._names["lock"]
+
+    def close(self):
+        self._names["presence"].close()
+
+    def locks(self):
+        return dict(self._run("SELECT ticket, agent FROM locks"))
 
     def _run(self, sql, *values, script=False):
         with contextlib.closing(sqlite3.connect("desk.db")) as database, database:
@@ -64,11 +76,11 @@ class PythonApp:
 
 
 class TypeScriptApp:
-    """A route, with the desk's own modules around it."""
+    """The desk's route, with its modules around it."""
 
-    def __init__(self, route, folder, stack):
+    def __init__(self, folder, stack):
         shutil.copytree(DESK / "lib", folder / "lib")
-        (folder / "route.ts").write_text(route.replace('"@/', '"./'))
+        (folder / "route.ts").write_text(TYPESCRIPT[1].replace('"@/', '"./'))
         (folder / "main.ts").write_text(_MAIN)
         (folder / "node_modules").mkdir()
         (folder / "node_modules/presence-actors").symlink_to(ROOT / "js")
@@ -80,12 +92,23 @@ class TypeScriptApp:
         self._file.write_text('{"agents": {}, "tickets": [{"agent": null, "moves": []}]}')
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         command = ["node", "main.mjs"]
+        self._turn = threading.Lock()
         self._process = stack.enter_context(subprocess.Popen(command, **pipes))
 
+    def _ask(self, line):
+        with self._turn:
+            print(json.dumps(line), file=self._process.stdin, flush=True)
+            return int(self._process.stdout.readline())
+
     def handle(self, headers, body):
-        request = json.dumps({"headers": headers, "body": body.decode()})
-        print(request, file=self._process.stdin, flush=True)
-        return int(self._process.stdout.readline())
+        return self._ask({"headers": headers, "body": body.decode()})
+
+    def lock(self, ticket, agent):
+        assert self._ask([ticket, agent]) == 200
+
+    def locks(self):
+        locks = json.loads(self._file.read_text())["locks"]
+        return {ticket: one["agent"] for ticket, one in locks.items()}
 
     def holder(self):
         return json.loads(self._file.read_text())["tickets"][0]["agent"]
@@ -106,6 +129,28 @@ class TypeScriptApp:
         self._change(moves=[])
 
 
+class ReadmeApp:
+    """It leaves out the imports and the table."""
+
+    def __init__(self, presence, stack):
+        self._db = sqlite3.connect(":memory:", check_same_thread=False)
+        stack.callback(self._db.close)
+        self._db.execute("CREATE TABLE seats (id, room UNIQUE ON CONFLICT IGNORE, user)")
+        self._names = {"presence": presence, "db": self._db, "uuid4": uuid.uuid4}
+        exec(block_with("when_gone"), self._names)  # noqa: S102
+
+    def handle(self, headers, body):
+        self._names["on_webhook"](headers, body)
+        return 200
+
+    def lock(self, ticket, agent):
+        self._names["take_seat"](agent, f"ticket:{ticket}")
+
+    def locks(self):
+        seats = self._db.execute("SELECT room, user FROM seats")
+        return {room.removeprefix("ticket:"): user for room, user in seats}
+
+
 class Route(HTTPServer):
     """Passes the service's webhooks to an app, and keeps each with the status of its answer."""
 
@@ -113,13 +158,13 @@ class Route(HTTPServer):
         super().__init__(("127.0.0.1", 0), _Passing)
         self.app, self.requests, self._seen = None, [], 0
 
-    def until(self, user, status, *, certain=True, answer=200):
+    def until(self, user, status, *, certain=True, answer=200, namespace="default"):
         """Wait for such a webhook, after the one that was last waited for."""
-        wanted = {"user": user, "status": status, "certain": certain}.items()
+        wanted = {"namespace": namespace, "user": user, "status": status, "certain": certain}
 
         def position():
             for index, (_, body, answered) in enumerate(self.requests[self._seen :], self._seen):
-                if answered == answer and json.loads(body)["data"].items() >= wanted:
+                if answered == answer and json.loads(body)["data"].items() >= wanted.items():
                     return index + 1
             return None
 
@@ -163,8 +208,78 @@ def server(route, tmp_path, monkeypatch):
         yield server
 
 
-def a_shift(server, route, app, *, refusal=401):
-    route.app = app
+@pytest.fixture
+def app(request, server, route, tmp_path, stack):
+    if request.param == "typescript":
+        for needed in ("js_package", "node"):
+            request.getfixturevalue(needed)
+        route.app = TypeScriptApp(tmp_path, stack)
+    elif request.param == "python":
+        route.app = stack.enter_context(contextlib.closing(PythonApp()))
+    else:
+        route.app = ReadmeApp(server.backend, stack)
+    return route.app
+
+
+@pytest.fixture
+def staging(server):
+    with Backend(server.urls, key=server.token_key, namespace="staging") as staging:
+        yield staging
+
+
+def each_app(*names):
+    tiers = {name: pytest.mark.long if name == "typescript" else pytest.mark.slow for name in names}
+    apps = [pytest.param(name, marks=[pytest.mark.sockets, tier]) for name, tier in tiers.items()]
+    return pytest.mark.parametrize("app", apps, indirect=True)
+
+
+def test_the_page_shows_the_files_of_the_desk():
+    """The desk's build checks their types."""
+    files = ("lib/locks.ts", "app/api/presence/route.ts", "lib/statuses.ts")
+    assert [text_of(DESK / name) for name in files] == [*TYPESCRIPT, TS_STATUSES]
+
+
+@each_app("python", "typescript", "readme")
+def test_a_lock_is_released_only_by_its_own_trigger(server, route, app, staging):
+    def trigger_of(user):
+        def found():
+            return list(server.backend.triggers(user=user, room="ticket:101"))
+
+        (trigger,) = until(found, within_s=5, what=f"{user} has a trigger")
+        return trigger.id
+
+    for agent in ("alice", "bob"):
+        app.lock("101", agent)
+    first = trigger_of("alice")
+
+    # Neither the trigger of a refused lock releases it, nor another tenant's with the same id.
+    server.fire(trigger_of("bob"))
+    staging.when_gone(first, user="alice", room="ticket:101")
+    server.fire(first, namespace="staging")
+    assert app.locks() == {"101": "alice"}
+    server.fire(first)
+    assert app.locks() == {}
+
+    # She returns, and all webhooks come again.
+    app.lock("101", "alice")
+    assert [app.handle(headers, body) for headers, body, _ in route.requests] == [200] * 3
+    assert app.locks() == {"101": "alice"}
+
+
+@each_app("python", "typescript")
+def test_a_namesake_in_another_namespace_takes_no_ticket(server, route, app, staging):
+    with server.connect("ann"):
+        route.until("ann", "online")
+        app.give("ann")
+        staging.publish("ann", "laptop")
+        route.until("ann", "online", namespace="staging")
+        staging.withdraw("ann", "laptop")
+        route.until("ann", "offline", namespace="staging")
+        assert app.holder() == "ann"
+
+
+@each_app("python", "typescript")
+def test_the_status_handler_acts_once_and_only_when_certain(server, route, app):
     alice = server.connect("alice").open()
     route.until("alice", "online")
     bob = server.connect("bob").open()
@@ -187,7 +302,7 @@ def a_shift(server, route, app, *, refusal=401):
     app.give("alice")
     for headers, body, _ in route.requests[::-1]:
         assert app.handle(headers, body) == 200
-        assert app.handle(headers, body.replace(b'"number":', b'"number":9')) == refusal
+        assert app.handle(headers, body.replace(b'"number":', b'"number":9')) == 401
     assert app.holder() == "alice"
 
     # Hiding is leaving. An attempt that fails halfway leaves all to the next.
@@ -200,34 +315,6 @@ def a_shift(server, route, app, *, refusal=401):
     bob.close()
     route.until("bob", "offline")
     assert app.holder() is None
-
-
-def test_the_page_shows_the_route_of_the_desk():
-    """The desk's build checks its types."""
-    assert text_of(DESK / "app/api/presence/route.ts") == TYPESCRIPT
-
-
-@pytest.mark.sockets
-@pytest.mark.slow
-def test_the_python_handler_acts_once_and_only_when_certain(server, route):
-    a_shift(server, route, PythonApp())
-
-
-@pytest.mark.sockets
-@pytest.mark.long
-@pytest.mark.usefixtures("js_package", "node")
-def test_the_typescript_handler_acts_once_and_only_when_certain(server, route, tmp_path, stack):
-    a_shift(server, route, TypeScriptApp(TYPESCRIPT, tmp_path, stack))
-
-
-@pytest.mark.sockets
-@pytest.mark.long
-@pytest.mark.usefixtures("js_package", "node")
-def test_the_handler_of_the_readme_acts_once_and_only_when_certain(server, route, tmp_path, stack):
-    """It leaves out the imports, and lets a refused webhook raise."""
-    imports = TYPESCRIPT.partition("export")[0]
-    handler = block_with("verifyWebhook")
-    a_shift(server, route, TypeScriptApp(imports + handler, tmp_path, stack), refusal=500)
 
 
 @pytest.mark.sockets

@@ -1,15 +1,13 @@
-import { handOver, transaction } from "@/lib/desk"
+import { unlock } from "@/lib/locks"
 import { presence } from "@/lib/presence"
+import { onStatus } from "@/lib/statuses"
 
 export async function POST(request: Request) {
-  const change = await presence.verifyWebhook(request).catch((error) => console.warn(error.message))
-  if (!change) return new Response("Not signed by the service.", { status: 401 })
-  const { user, status, certain, number } = change
-  transaction((desk) => {
-    if (number <= (desk.agents[user]?.number ?? 0)) return // repeated, or overtaken
-    desk.agents[user] = { status, number }
-    if (status === "offline" && certain) handOver(desk, user)
-  })
+  const event = await presence.readWebhook(request).catch((error) => console.warn(error.message))
+  if (!event) return new Response("Not signed by the service.", { status: 401 })
+  if (event.namespace !== presence.namespace) return new Response() // another tenant's
+  if (event.type === "presence.gone") unlock(event)
+  else onStatus(event) // only if you mirror statuses
   await presence.send("desk", "changed", {}) // open pages load the tickets again
   return new Response()
 }

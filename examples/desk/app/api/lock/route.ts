@@ -1,0 +1,16 @@
+import { read } from "@/lib/desk"
+import { lock } from "@/lib/locks"
+import { caller } from "@/lib/login"
+import { presence } from "@/lib/presence"
+
+/** Lock the ticket `?id=` for the caller, unless somebody has it. */
+export async function POST(request: Request) {
+  const agent = caller(request)
+  if (!agent) return new Response("Sign in first.", { status: 401 })
+  const wanted = new URL(request.url).searchParams.get("id")
+  const ticket = read().tickets.find(({ id }) => id === wanted)
+  if (!ticket) return new Response("There is no such ticket.", { status: 404 })
+  await lock(ticket.id, agent)
+  await presence.send("desk", "changed", {}).catch(console.warn)
+  return new Response()
+}
