@@ -20,6 +20,7 @@ from presence_actors.lab.sim.promise.judge import (
     Screen,
     Stay,
     Timed,
+    Trigger,
 )
 
 ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:5]
@@ -233,3 +234,45 @@ def test_a_user_who_is_back_in_time_has_never_been_offline_if_her_session_was_kn
     record = record_of(*stays, faults=((fault_s * S, 30 * S),))
     found = broken(record, HTTP, {25: ABSENT, 100: PRESENT})
     assert found == [("no chance to return", 25)] * is_broken
+
+
+def trigger_breaches(record: Record, post: int | None, user: str = "ann", topic: str = "r") -> list:
+    """Return the breaches of a trigger of 10 s that is set at 10 s, and posted at this second."""
+    trigger = Trigger(topic, user, 10 * S, 10 * S, confirmed=10 * S)
+    if post is not None:
+        trigger.posts, trigger.accepted = [post * S], post * S
+    record.devices[0].rooms["r"], record.triggers = 0, [trigger]
+    return [(breach.rule, breach.at // S) for breach in Judge(record).breaches()]
+
+
+@pytest.mark.parametrize(("user", "topic"), [("ann", "r"), ("ann", STATUS), (ALL, "r")])
+def test_a_trigger_comes_after_its_time_and_not_much_later(user: str, topic: str) -> None:
+    record = record_of(Stay("x", 0, 50 * S, has_left=True))
+    found = {at: trigger_breaches(record, at, user, topic) for at in (30, 59, 60, 70, 71, None)}
+    early = {at: [("early trigger", at)] for at in (30, 59)}
+    assert found == early | {60: [], 70: []} | {at: [("late trigger", 70)] for at in (71, None)}
+
+
+def test_a_trigger_of_a_user_who_never_comes_counts_from_its_call() -> None:
+    record = record_of(Stay("x", 0))
+    assert trigger_breaches(record, 19, topic="other/r") == [("early trigger", 19)]
+    assert trigger_breaches(record, 20, topic="other/r") == []
+    assert trigger_breaches(record, None, topic="other/r") == [("late trigger", 25)]
+
+
+def test_a_trigger_waits_for_a_user_who_is_kept_out_and_may_wait_for_a_fault() -> None:
+    record = record_of(Stay("a/x", 0, 50 * S), faults=((45 * S, 200 * S),))
+    record.devices[0].refusals = [(at * S, "a") for at in (55, 100, 150)]
+    assert trigger_breaches(record, 149) == [("early trigger", 149)]
+    assert trigger_breaches(record, 320) == []
+    assert trigger_breaches(record, 321) == [("late trigger", 320)]
+
+
+def test_hiding_is_leaving_unless_the_room_is_kept() -> None:
+    record = record_of(Stay("x", 0))
+    record.hidings = [Hiding(record.devices[0], 50 * S)]
+    assert trigger_breaches(record, 60) == []
+    assert trigger_breaches(record, None) == [("late trigger", 70)]
+    record.kept = {("r", "ann")}
+    assert trigger_breaches(record, 60) == [("early trigger", 60)]
+    assert trigger_breaches(record, None) == []

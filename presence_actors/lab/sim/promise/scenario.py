@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import product
 from random import Random
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.effects import Notify, NotifyGone
+from presence_actors.core.events import NoticeAnswered
+from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.lab.sim.nemesis import Injected
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway, node_seats
+from presence_actors.lab.sim.promise.grants import Grants
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
     NEVER,
@@ -77,8 +80,9 @@ class Promise(Scenario):
             for gateway in random.sample(gateways, min(len(gateways), _WATCHED_GATEWAYS))
         ]
         self._watchers.append(Poller(*watcher, gateways[0]))
-        receivers = {zone: Receiver(*watcher, NodeName(zone)) for zone in plan.zones}
-        world.notified = lambda node, notify, answer: receivers[zone_of(node)].take(notify, answer)
+        self._receivers = {zone: Receiver(*watcher, NodeName(zone)) for zone in plan.zones}
+        self._grants = Grants(world, plan, self.record)
+        world.notified = self._receive
         world.on_change = self._note_change
         self.record.doubt_ms = plan.knobs.unreachable_ms_max
         self.record.backoff_ms = plan.knobs.reconnect_ms_max
@@ -240,6 +244,14 @@ class Promise(Scenario):
         world = self._machines
         self._troubles.strike(world.place_of(world.processes[seat]), period_ms)
         world.crash(seat, down_ms)
+
+    def _receive(
+        self, node: NodeId, notify: Notify | NotifyGone, answer: Callable[[NoticeAnswered], None]
+    ) -> None:
+        if isinstance(notify, Notify):
+            self._receivers[zone_of(node)].take(notify, answer)
+        else:
+            self._grants.take(notify, answer)
 
     def _note_change(self) -> None:
         for person in self._people:
