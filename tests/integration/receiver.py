@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Self
 
 import msgspec
@@ -50,6 +53,20 @@ class WebhookReceiver:
     async def __aexit__(self, *_: object) -> None:
         assert self._runner is not None
         await self._runner.cleanup()
+
+    @contextmanager
+    def in_thread(self) -> Iterator[Self]:
+        """Serve for a test that has no event loop."""
+        with asyncio.Runner() as runner:
+            runner.run(self.__aenter__())
+            loop = runner.get_loop()
+            (thread := threading.Thread(target=loop.run_forever)).start()
+            try:
+                yield self
+            finally:
+                loop.call_soon_threadsafe(loop.stop)
+                thread.join()
+                runner.run(self.__aexit__())
 
     def accepted(self) -> list[tuple[str, str]]:
         """Return (user, status) for each accepted request, deduplicated by id."""

@@ -14,6 +14,8 @@ _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _ROUNDS: Final = "presence_actors/core/replica/peers/gossip.py"
 _WORKER: Final = "presence_actors/core/replica/worker.py"
 _NOTIFICATIONS: Final = "presence_actors/core/replica/webhooks/notifications.py"
+_TRIGGERS: Final = "presence_actors/core/replica/webhooks/triggers.py"
+_SEATS: Final = "tests/simulation/test_triggers.py"
 _LEASE: Final = "presence_actors/core/shared/doubt_lease.py"
 _ATTENDANCE: Final = "presence_actors/core/replica/gateways/attendance.py"
 _RETURNS: Final = "presence_actors/core/shared/returns.py"
@@ -1153,5 +1155,100 @@ MUTANTS: Final = (
         "return False",
         _SICK,
         "cut_off_prolongs",
+    ),
+    Mutant(
+        "fire a trigger before its time",
+        _TRIGGERS,
+        "Instant(self.since + self.value.after_ms)",
+        "Instant(self.since + self.value.after_ms // 2)",
+        _PROMISE,
+        "no_breach and 11",
+    ),
+    Mutant(
+        "fire a trigger during a silence",
+        _TRIGGERS,
+        "now, news = self._context.now.instant, self._news()",
+        "now, news = self._context.now.instant, News(self._context.now.instant)",
+        _SEATS,
+        "through_a_cut",
+    ),
+    Mutant(
+        "fire a trigger while clients are kept out",
+        _TRIGGERS,
+        "        return Wait.RETURNS\n\n",
+        "        return None\n\n",
+        _SEATS,
+        "slow_to_return",
+    ),
+    Mutant(
+        "forget the join that a dead gateway may have had",
+        _TRIGGERS,
+        "LONG_AGO if absence.is_traced else news.found_dead_at",
+        "LONG_AGO",
+        _SEATS,
+        "dies_unheard",
+    ),
+    Mutant(
+        "fire for a user whose own shard is down",
+        _TRIGGERS,
+        "context.returns.withheld_until(own)",
+        "LONG_AGO",
+        _SEATS,
+        "own_shard_is_down",
+    ),
+    Mutant(
+        "never fire a trigger that has rested",
+        _TRIGGERS,
+        "                    self._count_again(key)\n\n    def note_records",
+        "                    self._ripe.release(key)\n\n    def note_records",
+        _PROMISE,
+        "no_breach and 11",
+    ),
+    Mutant(
+        "look for a trigger's room in the default namespace",
+        "presence_actors/core/shared/triggers.py",
+        "{key[0].partition('/')[0]}/{room}",
+        "default/{room}",
+        _PROMISE,
+        "no_breach and 11",
+    ),
+    Mutant(
+        "post a trigger to the default namespace",
+        _TRIGGERS,
+        "            namespace=_namespace_of(key),\n",
+        '            namespace="default",\n',
+        _SEATS,
+        "of_another",
+    ),
+    Mutant(
+        "overlook the room that an invisible user keeps",
+        "presence_actors/core/replica/webhooks/absences.py",
+        ", *self._rows(unseen_topic(room), user)]",
+        "]",
+        _SEATS,
+        "no_watcher_learns",
+    ),
+    Mutant(
+        "answer the call for a trigger before the save",
+        "presence_actors/core/replica/trigger_orders.py",
+        "if not self._has_disk:",
+        "if True:",
+        _SEATS,
+        "cannot_lose",
+    ),
+    Mutant(
+        "let a failing webhook keep its place",
+        "presence_actors/core/replica/webhooks/delivery.py",
+        "        self._in_flight.discard(delivery.key)\n",
+        "",
+        "tests/unit/core/replica/webhooks/test_delivery.py",
+    ),
+    Mutant(
+        "restart the time of each unconfirmed room with every page",
+        "presence_actors/core/gateway/sessions/session.py",
+        "min(due, self.unconfirmed.get(one, due))",
+        "due",
+        _SEATS,
+        "page_after_page",
     ),
 )

@@ -25,7 +25,7 @@ from presence_actors.core.events import (
     TokenRenewed,
 )
 from presence_actors.core.explanation import explain
-from presence_actors.core.grants import Permit, Scope
+from presence_actors.core.grants import Names, Permit, Scope
 from presence_actors.core.limits import (
     ACTIVITY_MS_MAX,
     PERMITS_PER_TOPIC_MAX,
@@ -39,7 +39,7 @@ from presence_actors.core.shared import rules
 from presence_actors.core.vocabulary import Identity, profile_of
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.wire.native import decode_client, encode_server
-from tests.simulation.steering import G, W
+from tests.simulation.steering import G, W, live_rows
 from tests.simulation.test_disks import SAVED_MS, cluster, restart, shown, until_ready
 from tests.simulation.test_forgetting import act, backup, restore, traces
 from tests.unit.core.gateway.access_stage import grants
@@ -538,3 +538,22 @@ def test_an_explanation_has_the_profiles_and_the_hidden_activities(town):
     assert (entry.profile, entry.room_profiles) == (ANN, {"room:hall": ANN | MOD})
     assert entry.activities == {"game": CHESS}
     assert {one.name: one.is_shown for one in found.activities} == {"calendar": False, "push": True}
+
+
+def test_a_permit_keeps_a_room_for_an_invisible_user_until_it_expires():
+    town = Town()
+    ann = Socket(town)
+    ann.send("intent", status="invisible")
+    ann.send("set", topic="hall", meta={})
+    town.eve.take()
+
+    def is_kept():
+        return bool(live_rows(town, 0, "\x1froom:hall") + live_rows(town, 1, "\x1froom:hall"))
+
+    assert not is_kept()
+    permit = replace(town.permit(None, for_ms=2_000), keeps=Names.literal(["hall"]))
+    ann.post(PermitShown, permit, None)
+    assert is_kept()
+    town.run(4_000)
+    assert not is_kept()
+    assert town.eve.take() == []

@@ -56,6 +56,9 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/online/count"): ("/v1/online/count", None),
     ("get", "/v1/stats"): ("/v1/stats", None),
     ("get", "/v1/explain"): ("/v1/explain?user=bob", None),
+    ("get", "/v1/triggers"): ("/v1/triggers", None),
+    ("put", "/v1/triggers/{trigger}"): ("/v1/triggers/seat", {"user": "bob"}),
+    ("delete", "/v1/triggers/{trigger}"): ("/v1/triggers/seat?user=bob", None),
     ("get", "/v1/openapi.json"): ("/v1/openapi.json", None),
     ("delete", "/v1/users/{user}/sessions"): ("/v1/users/bob/sessions", None),
     ("delete", "/v1/users/{user}/sessions/{ref}"): (

@@ -114,3 +114,19 @@ async def test_many_at_once_are_all_answered(play: Play) -> None:
         found = await answers(receiver.url, *notices)
         assert sorted(answer.id for answer in found) == sorted(n.id for n in notices)
         assert all(answer.taken for answer in found)
+
+
+async def test_a_handler_that_hangs_for_one_tenant_holds_up_no_other(play: Play) -> None:
+    queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
+    sender = WebhookSender("http://127.0.0.1:1/", [KEY], answered=queue.put_nowait)
+
+    async def post(notify: Notify) -> str:
+        return "" if notify.namespace == NOTIFY.namespace else await asyncio.Future()
+
+    sender._post = post
+    for index in range(600):
+        sender.send(msgspec.structs.replace(NOTIFY, id=f"{index:08x}", namespace="hung"))
+    sender.send(NOTIFY)
+    async with asyncio.timeout(STEP_SECONDS):
+        assert (await queue.get()).id == NOTIFY.id
+    await sender.close()

@@ -25,6 +25,7 @@ from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.crowd import Crowd
+from tests.integration.receiver import WebhookReceiver
 from tests.packages import RELEASES, build, source_of
 from tests.project_files import ROOT
 
@@ -268,6 +269,46 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
         for stream in events:
             while not isinstance(event := stream.get(timeout_s=5), Update):
                 assert not isinstance(event, Leave)
+
+
+@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, new, home) -> None:
+    """That zone stores the trigger and the kept entry. Then it is upgraded under them."""
+    (home / "hook").touch(mode=0o600)
+    (home / "hook").write_bytes(KEY)
+    port = first_of_free_ports(1)
+    with WebhookReceiver(KEY).in_thread() as app:
+        hook = f"--webhook {app.url} --webhook-key-file hook"
+        first = up(old, home, f"--link-port {port} {hook}", nodes=1)
+        second = up(new, home, f"--zone b --join 127.0.0.1:{port} {hook}", nodes=1)
+
+        def freed() -> list[str]:
+            return [data["id"] for _, _, data in app.requests if "id" in data]
+
+        with (
+            Backend(second, key=KEY) as backend,
+            Backend(first, key=KEY) as earlier,
+            connect(second, mint("eve", key=KEY, keep=["table"])) as eve,
+            client(first, "ann") as ann,
+        ):
+            eve.set_intent("invisible")
+            table, watched, events = eve.join("table"), ann.join("table"), ann.events()
+            backend.when_gone("seat", user="eve", room="table", after_s=4)
+            backend.when_gone("never came", user="bob", room="table", after_s=6)
+            until(lambda: freed() == ["never came"], within_s=30, what="only bob's seat is freed")
+            assert (
+                [*earlier.room("table").who()] == [one.user for one in earlier.online()] == ["ann"]
+            )
+            new.run(home, f"{ROLL} --zone a")
+            earlier.when_gone("hers", user="ann", room="table", after_s=4)
+            watched.update(is_last=True)
+            while not isinstance(event := events.get(timeout_s=30), Update):
+                assert "eve" not in repr(event)
+            assert freed() == ["never came"]
+            table.leave()
+            watched.leave()
+            until(lambda: len(freed()) == 3, within_s=100, what="both seats are freed")
+            assert sorted(freed()) == ["hers", "never came", "seat"]
 
 
 def test_the_old_examples_run_with_either_python_client_against_this_gateway(old):

@@ -53,6 +53,11 @@ def test_a_body_has_the_standard_webhooks_format() -> None:
     }
 
 
+def test_an_offline_has_its_reason() -> None:
+    offline = msgspec.structs.replace(NOTIFY, status="offline", reason="left")
+    assert json.loads(body_of(offline))["data"]["reason"] == "left"
+
+
 def test_an_offline_with_a_mark_is_not_certain() -> None:
     data = json.loads(body_of(msgspec.structs.replace(NOTIFY, status="offline", as_of=5)))["data"]
     assert (data["certain"], data["as_of"]) == (False, 5)

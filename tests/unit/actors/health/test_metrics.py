@@ -7,10 +7,18 @@ from msgspec.structs import replace
 
 from presence_actors.actors import node
 from presence_actors.actors.directory import Usage
+from presence_actors.actors.health.diagnosis import diagnose
 from presence_actors.actors.health.metrics import Reading, families, of_survey
 from presence_actors.actors.health.monitor import UsageMeter
 from presence_actors.core.shared.histogram import Histogram
-from presence_actors.core.views import NoticesView, PeerLag, ReplicaView, WorkerView
+from presence_actors.core.views import (
+    NoticesView,
+    PeerLag,
+    ReplicaView,
+    StuckTrigger,
+    TriggersView,
+    WorkerView,
+)
 from tests.unit.actors.surveys import REFUSED, Zone
 
 
@@ -66,6 +74,19 @@ def test_more_shards_make_no_more_series_and_the_worst_lag_counts() -> None:
     assert len(list(of_survey(zone.survey()))) == before
     assert ("w0", 8_192) in series(zone, "replica_entries", "seat")
     assert ("w0", "a/w1", 2.0) in series(zone, "replica_lag_seconds", "seat", "peer")
+
+
+def test_triggers_are_counted_and_those_that_are_stuck_are_named() -> None:
+    zone, notices = Zone(), NoticesView(waiting=0, sent=0, failed=0, dead_total=0, dead=[])
+    zone.change_replica("a/w0", notices=replace(notices, triggers=TriggersView(armed=9, due=3)))
+    assert diagnose(zone.survey()) == []
+    view = TriggersView(armed=9, due=3, stuck=2, named=[StuckTrigger("prod", "seat-1", "contact")])
+    zone.change_replica("a/w0", notices=replace(notices, triggers=view))
+    counts = series(zone, "triggers", "seat", "state")
+    assert counts[:3] == [("w0", "armed", 9), ("w0", "due", 3), ("w0", "stuck", 2)]
+    (trouble,) = diagnose(zone.survey())
+    assert trouble.text.startswith("2 triggers have been due for over 2 minutes")
+    assert "prod/seat-1 waits for contact with a silent server" in trouble.text
 
 
 def test_a_histogram_has_cumulative_buckets_in_seconds() -> None:

@@ -34,11 +34,11 @@ def sweep(ring: TransitionRing) -> None:
         ring.run_due(Now(due, due))
 
 
-def test_a_lookup_returns_the_last_twenty_of_one_user_in_one_namespace():
+def test_a_lookup_returns_the_last_61_of_one_user_in_one_namespace():
     ring = TransitionRing(Markers(), 7)
     for at in range(5_000):
-        add(ring, ALICE if at % 100 == 0 else "other/user:alice", at)
-    assert times(ring) == list(range(3_000, 5_000, 100))
+        add(ring, ALICE if at % 10 == 0 else "other/user:alice", at)
+    assert times(ring) == list(range(4_390, 5_000, 10))
     assert times(ring, "default/user:bob") == []
     assert (ring.since, ring.is_full) == (7, False)
 
@@ -90,7 +90,7 @@ def test_a_marker_hides_a_user_at_once_and_the_sweep_overwrites_the_bytes():
     assert times(ring) == []
     sweep(ring)
     assert not any(ALICE.encode() in page.data for page in ring._pages)
-    assert len(times(ring, "other/user:alice")) == 20
+    assert len(times(ring, "other/user:alice")) == 61
 
 
 def test_a_user_who_signs_up_again_is_recorded_until_the_next_marker():

@@ -18,7 +18,7 @@ from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.signing.tokens import mint
+from presence_actors.signing.tokens import mint, mint_permit
 from tests.project_files import ROOT, text_of
 
 KEY = b"k" * 32
@@ -333,3 +333,16 @@ def test_a_token_that_is_too_long_is_told_its_size() -> None:
     token = forge({**CLAIMS, "x": "y" * 9_000})
     with pytest.raises(TokenRefused, match=f"has {len(token)} characters; at most 8192"):
         TokenVerifier(KEY).verify(token)
+
+
+def test_a_token_or_a_permit_names_the_rooms_that_an_invisible_user_keeps() -> None:
+    verifier = TokenVerifier(KEY)
+    keeps = verifier.verify(mint("eve", key=KEY, keep=["table-*", "room:hall"])).keeps
+    assert [name in keeps for name in ("table-1", "hall", "lobby")] == [True, True, False]
+    assert verifier.verify(mint("eve", key=KEY)).keeps is None
+    permit = mint_permit("eve", key=KEY, join=["a", "b"], keep=["a"])
+    assert [name in verifier.verify_permit(permit).keeps for name in "ab"] == [True, False]
+    with pytest.raises(UsageError, match="keeps 'b', but does not open it"):
+        mint_permit("eve", key=KEY, join=["a"], keep=["b"])
+    with pytest.raises(TypeError, match="not a string"):
+        mint("eve", key=KEY, keep="table")

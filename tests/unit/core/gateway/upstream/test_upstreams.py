@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
@@ -37,7 +39,8 @@ B = ZoneId("b")
 def test_beats_go_to_all_workers_at_once_and_then_at_intervals() -> None:
     """A beat names no stream until a shard uses the worker."""
     trial = Trial()
-    assert trial.runs(0) == {name(W0): [Beat(0, [])], name(W1): [Beat(0, [])]}
+    beat = Beat(0, [], lacks=(SHARD,))
+    assert trial.runs(0) == {name(W0): [beat], name(W1): [beat]}
     assert trial.runs(BEAT - 1) == {}
     assert len(trial.runs(BEAT)) == 2
     assert trial.upstreams.deadline() == 2 * BEAT
@@ -46,11 +49,12 @@ def test_beats_go_to_all_workers_at_once_and_then_at_intervals() -> None:
 def test_a_beat_names_the_stream_and_its_confirmed_attachments() -> None:
     """The worker thus detects a lost attachment. An unconfirmed one may still be in flight."""
     trial = standing()
-    assert trial.runs(BEAT) == {name(W0): [Beat(1, [SHARD], BEAT)], name(W1): [Beat(0, [], BEAT)]}
+    beat = partial(Beat, lacks=(SHARD,))
+    assert trial.runs(BEAT) == {name(W0): [beat(1, [SHARD], BEAT)], name(W1): [beat(0, [], BEAT)]}
     trial.moves()
     assert trial.runs(2 * BEAT) == {
-        name(W0): [Beat(0, [], 2 * BEAT)],
-        name(W1): [Beat(2, [], 2 * BEAT)],
+        name(W0): [beat(0, [], 2 * BEAT)],
+        name(W1): [beat(2, [], 2 * BEAT)],
     }
 
 
@@ -149,7 +153,7 @@ def test_no_worker_is_left_while_the_stall_guard_is_active() -> None:
     trial = standing()
     beats = trial.runs(10 * SILENCE, may_leave=False)
     assert trial.chosen() == W0
-    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000, is_unanswered=True)]
+    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000, is_unanswered=True, lacks=(SHARD,))]
 
 
 def test_no_replica_is_chosen_while_all_are_silent() -> None:
