@@ -176,6 +176,16 @@ groups:
             `presence status` has the remedy.
           runbook: docs/monitoring.md#presence-status
 
+      - alert: PresenceTriggersStuck
+        expr: max by (zone, subject) (presence_trouble{kind="triggers"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Triggers of zone {{ $labels.zone }} are long due
+          description: >-
+            The backend has not released the locks and seats of users who seem to be gone.
+            `presence status` says what the triggers wait for.
+
       - alert: PresenceWebhooksFailing
         expr: max by (zone, subject) (presence_trouble{kind="webhooks"}) > 0
         for: 5m

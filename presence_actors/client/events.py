@@ -98,8 +98,9 @@ class Update(msgspec.Struct, frozen=True):
 class Leave(msgspec.Struct, frozen=True):
     """A device left a room.
 
-    `reason` is `left`, `timeout`, `replaced`, `kicked`, `gateway_lost`, `retired` or `erased`. It
-    is empty if the device left while this client was disconnected and the reason is lost.
+    `reason` is `left`, `timeout`, `replaced`, `kicked`, `forbidden`, `gateway_lost`, `retired` or
+    `erased`. It is empty if the device left while this client was disconnected and the reason is
+    lost.
     """
 
     topic: str
