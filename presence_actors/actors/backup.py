@@ -12,7 +12,7 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from crdt import Row
+from crdt import Key, Row
 from presence_actors.actors.directory import Directory, Seat, cluster_changed, find_seat
 from presence_actors.actors.local.state_folder import command_for, end_file_in, write_end
 from presence_actors.config import FOREVER_MS, ClusterConfig
@@ -24,8 +24,9 @@ from presence_actors.core.replica.records.adoption import to_report_anew
 from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
-from presence_actors.core.shared.rules import is_marker
+from presence_actors.core.shared.rules import TRIGGER, is_marker, is_on, is_trigger
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
+from presence_actors.core.values import NOTIFIED_KEY
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
 from presence_actors.storage.folders import replace_durably
@@ -35,6 +36,7 @@ from presence_actors.storage.worker_disk import files_of_zone
 
 __all__ = [
     "Service",
+    "count_webhooks",
     "leave_in_folder",
     "read_backup",
     "require_replaceable",
@@ -79,6 +81,8 @@ def require_replaceable(path: Path) -> None:
 def write_backup(cluster: Service, path: Path) -> Counter[str]:
     """Write all records to a file, and return their number by kind. A failure leaves no file.
 
+    All armed triggers count under the kind `TRIGGER`, and ended ones under none.
+
     Raises:
         Unavailable: A shard has no synced replica.
         UsageError: The file cannot be written.
@@ -89,11 +93,11 @@ def write_backup(cluster: Service, path: Path) -> Counter[str]:
         with translated_errors(), _scratch_folder(path.parent) as folder:
             with RecordFile(folder / "backup") as file:
                 for shard in map(ShardId, range(cluster.config.shards)):
-                    keys: set[tuple[str, str, str]] = set()
+                    kinds: dict[Key, str | None] = {}
                     for changes in shards.export(shard):
                         file.write([changes])
-                        keys.update(row.key for row in changes.records if _counts(row, shard))
-                    counts.update(kind for _, _, kind in keys)
+                        kinds |= {r.key: _kind_of(r) for r in changes.records if _counts(r, shard)}
+                    counts.update(filter(None, kinds.values()))
                 file.sync()
             replace_durably(file.path, path)
     except DiskError as error:
@@ -121,6 +125,18 @@ def _held(folder: Path) -> Iterator[None]:
 def _counts(record: Row, shard: ShardId) -> bool:
     """Return whether to count a record for the operator. Each marker is in every shard."""
     return not (is_receipt(record) or (shard and is_marker(record)))
+
+
+def _kind_of(record: Row) -> str | None:
+    if is_trigger(record):
+        return TRIGGER if is_on(record) else None
+    return record.key[2]
+
+
+def count_webhooks(backup: list[StoredShard]) -> tuple[int, int]:
+    """Return the number of webhook records in a backup, and that of its armed triggers."""
+    kinds = Counter(_kind_of(row) for shard in backup for row in shard.records)
+    return kinds[NOTIFIED_KEY], kinds[TRIGGER]
 
 
 def read_backup(path: Path) -> list[StoredShard]:

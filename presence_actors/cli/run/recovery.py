@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
-from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages
+from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages, warn
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.backup import Service
+    from presence_actors.core.stored import StoredShard
 
 
 def register(app: typer.Typer) -> None:
@@ -33,7 +34,7 @@ def backup(
 ) -> None:
     """Write all records of a running service to a file: intents, last seen, blocks and more."""
     from presence_actors.actors.backup import require_replaceable, write_backup
-    from presence_actors.core.shared.rules import FORGOTTEN
+    from presence_actors.core.shared.rules import FORGOTTEN, TRIGGER
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 
     file = file.expanduser()
@@ -43,13 +44,14 @@ def backup(
         kinds = write_backup(cluster, file)
     intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
     forgotten = sum(kind.startswith(FORGOTTEN) for kind in kinds.elements())
-    rules = kinds.total() - intents - last_seen - webhooks - forgotten
+    rules = kinds.total() - intents - last_seen - webhooks - forgotten - kinds[TRIGGER]
     if as_json:
         print_json(
             {
                 "intents": intents,
                 "last_seen": last_seen,
                 "webhook_records": webhooks,
+                "triggers": kinds[TRIGGER],
                 "rules": rules,
                 "forgotten_users": forgotten,
             }
@@ -57,7 +59,8 @@ def backup(
     else:
         say(
             f"wrote {file} (intents: {intents:,}, last-seen times: {last_seen:,}, "
-            f"webhook records: {webhooks:,}, rules: {rules:,}, forgotten users: {forgotten:,})"
+            f"webhook records: {webhooks:,}, armed triggers: {kinds[TRIGGER]:,}, "
+            f"rules: {rules:,}, forgotten users: {forgotten:,})"
         )
 
 
@@ -90,6 +93,7 @@ def restore(
     with stages("Restoring"):
         content = read_backup(file.expanduser())
         counts = restore(_service(zone, address), content, replace=replace)
+    _warn_of_webhooks(content)
     by_outcome = {outcome.value: counts[outcome] for outcome in Restored}
     if as_json:
         print_json(by_outcome)
@@ -105,11 +109,24 @@ def _restore_at_start(file: Path, folder: Path, zone: str, *, as_json: bool) -> 
     content = read_backup(file)
     with held_folder(folder, zone):
         leave_in_folder(content, folder, zone)
+    _warn_of_webhooks(content)
     count = sum(len(shard.records) for shard in content)
     if as_json:
         print_json({"pending": count})
     else:
         say(f"the next start with {folder} merges the {count:,} records of {file}")
+
+
+def _warn_of_webhooks(content: "list[StoredShard]") -> None:
+    from presence_actors.actors.backup import count_webhooks
+
+    users, triggers = count_webhooks(content)
+    if users or triggers:
+        warn(
+            f"warning: the file has webhook records ({users:,}) or armed triggers ({triggers:,}). "
+            "A service with a webhook will report these users anew, and post the triggers of those "
+            "who are not connected to it. For a drill, use a service without a webhook"
+        )
 
 
 def _service(zone: str, address: str | None) -> "Service":
