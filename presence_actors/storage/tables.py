@@ -23,6 +23,7 @@ from presence_actors.core.shared.rules import (
     HIDDEN_FROM,
     HIDES,
     REVOKED,
+    TRIGGER,
     holder_of,
     is_rule,
     rule_key,
@@ -291,7 +292,13 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> tuple[StoredShard
 
 def _kind_of_rule(kind: object) -> str:
     """Return a word for the operator. The rest of a rule's kind can name a user."""
-    words = {ACTIVITY: "activity", HIDES: "block", HIDDEN_FROM: "block", REVOKED: "revocation"}
+    words = {
+        ACTIVITY: "activity",
+        HIDES: "block",
+        HIDDEN_FROM: "block",
+        REVOKED: "revocation",
+        TRIGGER: "trigger",
+    }
     return next((word for start, word in words.items() if str(kind).startswith(start)), "rule")
 
 

@@ -2,7 +2,7 @@
 
 from crdt import LWWMap, Row, VersionVector
 from presence_actors.core.replica.records.erasure import receipt
-from presence_actors.core.shared import rules
+from presence_actors.core.shared import rules, triggers
 from presence_actors.core.shared import rules as markers
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
 from presence_actors.core.values import (
@@ -132,6 +132,29 @@ CHANGES_WITH_TIMES = [
             _LIFTED._replace(stamp=(AT << 16) + 2, origin=W0),
         ],
         VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+#: The same version with a trigger for a leave, an `offline` and an empty room, and an ended one.
+_SET = triggers.TriggerValue(set_at=AT, after_ms=15_000, zone="a")
+_ARMED = [
+    triggers.armed(triggers.trigger_key("default", *names), AT + 1, _SET)
+    for names in (
+        ("seat-1", "eve", "room:table"),
+        ("shift/2", "eve", None),
+        ("game-3", None, "room:table"),
+        ("seat-0", "007", "room:table"),
+    )
+]
+_POSTED = triggers.ended(_ARMED[3], triggers.Outcome.ACCEPTED, AT + 15_009, "left", AT + 5)
+CHANGES_WITH_TRIGGERS = [
+    ShardChanges(
+        KEY,
+        [
+            row._replace(stamp=(AT << 16) + n, origin=W0)
+            for n, row in enumerate([*_ARMED[:3], _POSTED])
+        ],
+        VersionVector({W0: (AT << 16) + 3}),
         Sessions([], {}),
     )
 ]

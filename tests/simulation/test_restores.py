@@ -10,6 +10,9 @@ import pytest
 
 from presence_actors.actors import backup as backup_module
 from presence_actors.config import FOREVER_MS
+from presence_actors.core.commands import WhenGone
+from presence_actors.core.effects import NotifyGone
+from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.stored import ShardChanges, StoredShard
 from presence_actors.core.vocabulary import Bye
@@ -19,7 +22,7 @@ from presence_actors.storage.worker_disk import WorkerDisk
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import W, arrive
 from tests.simulation.test_disks import SAVED_MS, restart
-from tests.simulation.test_forgetting import WEBHOOK, restore, started
+from tests.simulation.test_forgetting import WEBHOOK, act, restore, started
 
 pytestmark = pytest.mark.simulation
 
@@ -86,3 +89,39 @@ def test_an_app_that_goes_by_numbers_ends_right_about_all_whom_the_backup_knew(
     lose_and_restore(world, backup, shards=1)
     assert believed_online() == at(2)
     assert all(world.newest[key][0] > number for key, (number, _) in before.items())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shards", [3, pytest.param(2, marks=pytest.mark.long)])
+def test_restored_triggers_fire_for_the_absent_and_wait_for_the_present(
+    lose_and_restore, shards: int
+) -> None:
+    world, posted = started(knobs=BRISK, shards=2), []
+
+    def accept(_worker, notify, answer) -> None:
+        posted.extend([notify.trigger] if isinstance(notify, NotifyGone) else [])
+        world.after(5, lambda: answer(NoticeAnswered(notify.shard, notify.id, taken=True)))
+
+    def ids_of(user: str) -> list[str]:
+        return [f"{user}-{kind}" for kind in ("empty", "leave", "offline")]
+
+    world.notified, clients = accept, {}
+    for user in ("ann", "bob"):
+        room = f"room:table-of-{user}"
+        clients[user] = arrive(world, user, [0, 1], room)
+        for name, target in zip(
+            ids_of(user), [(None, room), (user, room), (user, None)], strict=True
+        ):
+            act(world, WhenGone(name, *target, after_ms=3_000))
+    act(world, WhenGone("cancelled", "ann", after_ms=3_000))
+    act(world, WhenGone("cancelled", "ann", cancels=True))
+    world.run(SAVED_MS)
+    backup = world.disks.files[W[0]].read()
+    clients["ann"].ask(Bye())
+    world.run(200)
+    assert posted == []
+    lose_and_restore(world, backup, shards=shards)
+    assert sorted(posted) == ids_of("ann")
+    clients["bob"].ask(Bye())
+    world.run(5_000)
+    assert sorted(posted) == ids_of("ann") + ids_of("bob")

@@ -12,7 +12,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
-from presence_actors.core.shared.rules import activities_in, changed_at, completed, goodbye_in
+from presence_actors.core.shared.rules import (
+    activities_in,
+    changed_at,
+    completed,
+    goodbye_in,
+    is_on,
+)
+from presence_actors.core.shared.triggers import names_in, trigger_in
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
@@ -31,6 +38,7 @@ from tests.golden.records import (
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
     CHANGES_WITH_TIMES,
+    CHANGES_WITH_TRIGGERS,
     CHANGES_WITH_VERSIONS,
     G0,
     KEY,
@@ -116,6 +124,20 @@ def test_a_file_with_the_times_for_repeats_opens_for_ever(tmp_path: Path) -> Non
     assert [shard] == CHANGES_WITH_TIMES
     assert (decode_intent(intent.value).amended, changed_at(lifted)) == (AT + 5, AT + 5)
     assert changed_at(RULES[1]) == AT
+
+
+def test_a_file_with_triggers_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "triggers.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert [shard] == CHANGES_WITH_TRIGGERS
+    assert [(*names_in(row.key), is_on(row), trigger_in(row).outcome) for row in shard.records] == [
+        ("seat-1", "eve", "room:table", True, ""),
+        ("shift/2", "eve", None, True, ""),
+        ("game-3", None, "room:table", True, ""),
+        ("seat-0", "007", "room:table", False, "accepted"),
+    ]
+    execute(path, "UPDATE rules SET user = 'bob' WHERE user = '007'")
+    assert "invalid records: 1 trigger" in read_only(path).damage
 
 
 @pytest.mark.slow
