@@ -17,6 +17,7 @@ const LEAVE_WORDS = {
   timeout: "lost the connection",
   replaced: "was replaced",
   kicked: "was removed",
+  forbidden: "lost the permission",
   gateway_lost: "went with a lost gateway",
   retired: "was retired",
   erased: "was erased",
