@@ -1,6 +1,7 @@
 """The order in which the driver writes to, flushes and closes fake connections."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -32,6 +33,7 @@ from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver import delivery
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.frame_shares import FrameShares
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.runtime.timers import Ticker
 from presence_actors.wire.native import NativeAdapter
@@ -92,6 +94,13 @@ class CountingAdapter(NativeAdapter):
     def encode(self, message: ServerMessage) -> bytes:
         self.encoded += 1
         return super().encode(message)
+
+
+@pytest.fixture(autouse=True)
+def frames_take_no_time(monkeypatch) -> None:
+    """Otherwise a test that loses the CPU in one frame would use up its user's share."""
+    shares = partial(FrameShares, clock=lambda: 0.0)
+    monkeypatch.setattr("presence_actors.edge.driver.driver.FrameShares", shares)
 
 
 def driver_of(machine: Machine, log: list[str], **limits: int) -> GatewayDriver:
