@@ -185,6 +185,7 @@ groups:
           description: >-
             The backend has not released the locks and seats of users who seem to be gone.
             `presence status` says what the triggers wait for.
+          runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceWebhooksFailing
         expr: max by (zone, subject) (presence_trouble{kind="webhooks"}) > 0
