@@ -134,7 +134,7 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
     assert any(one.node not in nodes for one in office.replicas())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone() -> None:
     office = Office(nodes=3, zones=("a", "b"), deals=False)
     world, rollout = office.world, office.world.rollout()
@@ -258,7 +258,7 @@ def test_a_new_replica_that_cannot_reach_the_old_one_does_not_serve() -> None:
     assert leaves(office.watchers[0]) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_entries_of_a_node_that_is_lost_for_good_end_after_its_removal() -> None:
     office = Office(nodes=3)
     world, lost = office.world, [PRESENT[2], PRESENT[5]]

@@ -166,6 +166,7 @@ def test_i14_reports_a_session_without_a_connection(swarm: Swarm) -> None:
 # Traffic.
 
 
+@pytest.mark.long
 def test_i17_reports_repairs_that_send_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica that ignores its peer's vector and sends all rows is correct but wasteful."""
     plan = draw_plan(1, Options(scenario="calm", people=12, span_ms=120_000))

@@ -67,6 +67,7 @@ def test_a_file_that_lacks_a_record_in_the_end_is_reported() -> None:
     assert "has not saved" in next(replica_checks.files_match_replicas(swarm.scene))
 
 
+@pytest.mark.long
 def test_a_tombstone_that_expires_with_the_correction_of_its_clock_is_not_gossiped() -> None:
     """Worker 1 restarts and writes with a clock far behind, and meets a new peer after the fix."""
     options = Options(faults=(10, 19, 20), people=22, hosts=6, app=False, disks=True, pulse=False)

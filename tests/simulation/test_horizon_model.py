@@ -82,7 +82,7 @@ AWAY: list[int] = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("acked", [False, True])
 @pytest.mark.parametrize("away_ms", AWAY)
 def test_rows_of_an_origin_never_heard_from_are_replaced_with_the_others(
@@ -109,7 +109,7 @@ def test_rows_of_an_origin_never_heard_from_are_replaced_with_the_others(
     assert agree(world)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("acked", [False, True])
 @pytest.mark.parametrize("away_ms", AWAY)
 def test_rows_of_an_interrupted_transfer_are_replaced_too(away_ms: int, acked: bool) -> None:

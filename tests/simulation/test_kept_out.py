@@ -244,6 +244,7 @@ def test_a_gateway_that_has_just_started_calls_no_list_complete_while_clients_ar
 # --- what must not wait
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("sickness", "loss", "by_s"),
     [

@@ -95,6 +95,7 @@ def test_kept_sessions_hold_up_no_rolling_restart_and_outlast_it() -> None:
     assert unreachable(alice) == USERS[:1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("dead", [["a/w2"], ["a/w1", "a/w2"]], ids=["a node", "a whole shard"])
 def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out(dead) -> None:
     """The phone may be on its way back from a gateway that died just after it had vanished."""

@@ -90,6 +90,7 @@ def visit(world: World, number: int, user_of) -> None:
     world.after(1_100, partial(client.ask, Bye()) if number % 4 else client.vanish)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("users", variants("returning", "ephemeral", "expiring"))
 def test_memory_is_level_after_two_horizons(users: str, monkeypatch) -> None:
     # These grow up to a fixed size, which so short a run must be able to reach.

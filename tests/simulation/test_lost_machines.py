@@ -162,6 +162,7 @@ def test_a_zone_that_is_busy_as_a_whole_sends_nobody_away(fault) -> None:
     assert not world.run_until(lambda: "lapsed" in unready(world), 40_000)
 
 
+@pytest.mark.long
 def test_nobody_leaves_when_all_links_are_down_for_90_seconds() -> None:
     """All clients are sent away, and at the heal Ray restarts all nodes but the head's."""
     world = machines()

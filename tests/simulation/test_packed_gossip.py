@@ -42,6 +42,7 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
     assert verdict.violation is None, f"presence sim --no-pulse --seed {seed}: {verdict.violation}"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_keys_left_out")
 @pytest.mark.parametrize("seed", seeds(3, fresh=1))
 def test_invariants_hold_with_omitted_keys(seed: int) -> None:

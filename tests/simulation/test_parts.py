@@ -81,7 +81,7 @@ def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None
     assert statuses(watcher, "ann") == ["unknown"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(0, fresh=2))
 def test_invariants_hold_when_everything_is_sent_in_parts(seed: int) -> None:
     """Faults can strike between any two parts."""

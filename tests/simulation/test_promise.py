@@ -97,7 +97,7 @@ def test_users_who_sign_off_behind_a_cut_have_a_mark_within_five_seconds(nodes: 
 # --- silence makes nobody leave
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_nobody_leaves_during_a_long_cut_of_one_of_four_nodes() -> None:
     world = cluster(knobs=LONG_LEASE)
     sign_in(world, [0])
@@ -140,7 +140,7 @@ def test_clients_of_a_machine_without_power_need_a_lease_to_notice_and_nobody_le
     assert [user for user in USERS if "offline" in statuses(alice, user)] == leaves(alice) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("evidence", ["restart", "return", "removal"])
 def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str) -> None:
     """A successor on another machine is none."""

@@ -20,6 +20,7 @@ def back_ms(client: Client) -> int:
     return max(at_ms for at_ms, event in client.told if isinstance(event, WelcomeHappened))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("outage_ms", "busiest_share"), [(3_000, 0.6), (10_000, 0.25), (27_000, 0.12), (120_000, 0.08)]
 )

@@ -159,6 +159,7 @@ class WithDialledLinks(World):
             super()._send(sender, to, messages)
 
 
+@pytest.mark.long
 def test_large_zones_find_their_few_links_from_one_seed_and_after_scaling() -> None:
     world = WithDialledLinks(ClusterConfig(nodes=17, shards=8))
     world.run(3_000)

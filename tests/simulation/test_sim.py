@@ -65,12 +65,14 @@ def test_a_node_with_the_right_time_accepts_no_stamp_from_the_future(seed, nodes
     assert run_seed(seed, Options(nodes=nodes)).violation is None
 
 
+@pytest.mark.long
 def test_replicas_agree_though_workers_come_late_and_change_machines() -> None:
     verdict = run_seed(8, Options(scenario="moves"))
     assert verdict.violation is None, f"presence sim --scenario moves --seed 8: {verdict.violation}"
     assert set(verdict.faults) == {"late-start", "move"}
 
 
+@pytest.mark.long
 def test_every_checker_has_cases_to_evaluate() -> None:
     """A checker without cases to evaluate cannot detect anything.
 
@@ -99,6 +101,7 @@ def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SessionRegistry, "start_grace", linger)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("gateways_without_grace")
 @pytest.mark.parametrize("nodes", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks(*, nodes: bool) -> None:
@@ -141,6 +144,7 @@ def test_an_exception_in_a_machine_is_a_violation(monkeypatch: pytest.MonkeyPatc
     assert any("in stumble" in line for line in verdict.violation.what)
 
 
+@pytest.mark.long
 def test_a_run_without_effective_faults_proves_nothing() -> None:
     """A reconnect storm without clients tests nothing, so the outcome is `unknown`."""
     plan = draw_plan(1, Options(scenario="calm"))

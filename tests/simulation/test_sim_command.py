@@ -48,6 +48,7 @@ def test_a_seed_gives_one_trace_in_every_process() -> None:
     assert "cells reached; trace " in first.stdout
 
 
+@pytest.mark.long
 def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
     """The file combines the counts from two parallel processes."""
     file = tmp_path / "sim.json"
@@ -134,6 +135,7 @@ def test_a_file_of_seeds_with_a_bad_line_is_refused_by_its_line(tmp_path: Path, 
     assert f"{file}:3: '{word[:18]}' is not a seed" in line
 
 
+@pytest.mark.long
 def test_runs_without_an_effective_fault_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Injected, "took_effect", False)
     done = run_here("sim", "--scenario", "lossy", "--seeds", "1", "--for", "90s")
@@ -152,6 +154,7 @@ def test_progress_fits_into_a_narrow_terminal() -> None:
     assert len(words) <= 80
 
 
+@pytest.mark.long
 def test_an_interrupted_run_resumes_from_its_journal(tmp_path: Path) -> None:
     """Seeds in the journal do not run again, but count towards the results."""
     journal, file = str(tmp_path / "journal"), tmp_path / "sim.json"
@@ -169,6 +172,7 @@ def test_an_interrupted_run_resumes_from_its_journal(tmp_path: Path) -> None:
     assert json.loads(file.read_text(encoding="utf-8")) == second
 
 
+@pytest.mark.long
 def test_a_run_leaves_nothing_in_memory() -> None:
     """Worlds are reference cycles that automatic collection never frees during 10,000 seeds."""
     gc.collect()

@@ -67,7 +67,7 @@ def set_limits(monkeypatch, limits):
             monkeypatch.setattr(module, limit, limits[limit])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_event_visits_all_topics(monkeypatch):
     set_limits(monkeypatch, LIMITS)
     config = ClusterConfig(nodes=4, knobs=Knobs(interest_linger_ms=500, grace_connection_ms=2_000))

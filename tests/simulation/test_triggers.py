@@ -17,7 +17,7 @@ from tests.long_runs import variants
 from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, table_of
 from tests.simulation.steering import frames_to, in_room
 
-pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+pytestmark = pytest.mark.simulation
 
 
 def one_node(**knobs: int) -> Club:
@@ -27,6 +27,7 @@ def one_node(**knobs: int) -> Club:
 # In a calm.
 
 
+@pytest.mark.slow
 def test_a_seat_is_freed_after_the_last_tab_has_left_and_the_webhook_says_when() -> None:
     club = Club()
     club.grant()
@@ -120,6 +121,7 @@ def test_a_tenant_sees_neither_the_users_nor_the_triggers_of_another() -> None:
     assert {one.notify.namespace for one in club.frees_when_they_stand_up(tabs)} == {"default"}
 
 
+@pytest.mark.slow
 def test_forgetting_erases_her_triggers_and_empties_her_room() -> None:
     club = one_node()
     for fields in ({}, {"room": None}, {"user": None}):
@@ -132,6 +134,7 @@ def test_forgetting_erases_her_triggers_and_empties_her_room() -> None:
     assert {row.key[1] for row in club.stored()}.isdisjoint(PLAYERS)
 
 
+@pytest.mark.slow
 def test_a_crowded_room_frees_the_seats_of_those_who_leave_and_no_others() -> None:
     club = one_node()
     tabs = [club.client(f"guest-{index}", gateways=[0]) for index in range(40)]
@@ -147,6 +150,7 @@ def test_a_crowded_room_frees_the_seats_of_those_who_leave_and_no_others() -> No
     assert sorted(one.notify.user for one in club.posts) == [one.name for one in tabs[1:10]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gateways", variants([0] * 8, [0, 1, 2] * 3))
 def test_a_user_who_opens_page_after_page_leaves_each_room_in_its_own_time(gateways) -> None:
     club = Club()
@@ -216,6 +220,7 @@ def what_a_watcher_gets(*, keep: bool) -> list[str]:
     return unseen
 
 
+@pytest.mark.slow
 def test_an_invisible_player_keeps_her_seat_and_no_watcher_learns_of_it() -> None:
     assert what_a_watcher_gets(keep=True) == []
 
@@ -225,6 +230,7 @@ def test_without_keep_a_watcher_gets_the_same() -> None:
     assert what_a_watcher_gets(keep=False) == []
 
 
+@pytest.mark.slow
 def test_an_invisible_player_keeps_her_seat_through_a_restart_and_loses_it_by_leaving() -> None:
     club = one_node()
     club.grant()
@@ -240,6 +246,7 @@ def test_an_invisible_player_keeps_her_seat_through_a_restart_and_loses_it_by_le
 # Faults.
 
 
+@pytest.mark.slow
 def test_a_call_is_answered_only_once_a_crash_cannot_lose_it() -> None:
     club = one_node()
     club.grant()
@@ -272,6 +279,7 @@ def test_a_player_who_vanishes_with_her_gateway_loses_her_seat() -> None:
     club.frees(7 * S, reason="gateway_lost")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", variants("a/w0", "a/w2"))
 def test_a_lost_machine_delays_the_leave_of_a_player_elsewhere_by_at_most_45_s(lost) -> None:
     club = Club()
@@ -298,6 +306,7 @@ def test_a_join_behind_a_cut_counts_even_if_its_gateway_dies_unheard() -> None:
     club.frees_when_they_stand_up(tabs)
 
 
+@pytest.mark.slow
 def test_a_tab_in_another_zone_holds_a_seat_through_a_cut() -> None:
     club = Club("ab", machines=1, shards=2)
     club.grant(at="b/g0")
@@ -310,6 +319,7 @@ def test_a_tab_in_another_zone_holds_a_seat_through_a_cut() -> None:
     assert {one.zone for one in club.frees_when_they_stand_up(two)} == {"b"}
 
 
+@pytest.mark.slow
 def test_the_triggers_of_a_retired_zone_are_posted_by_the_rest() -> None:
     club = Club("ab", machines=1, shards=2)
     club.grant(at="b/g0")
@@ -322,6 +332,7 @@ def test_the_triggers_of_a_retired_zone_are_posted_by_the_rest() -> None:
     assert {one.zone for one in club.frees(80 * S)} == {"a"}
 
 
+@pytest.mark.slow
 def test_a_player_whom_an_overload_keeps_out_keeps_her_seat() -> None:
     club = one_node()
     club.grant()
@@ -370,6 +381,7 @@ def test_triggers_move_with_their_shards_and_outlive_a_rolling_restart() -> None
 # The receiver.
 
 
+@pytest.mark.slow
 def test_a_retry_is_dropped_if_she_has_returned_meanwhile() -> None:
     club = one_node()
     club.accepts = lambda _: False
@@ -381,6 +393,7 @@ def test_a_retry_is_dropped_if_she_has_returned_meanwhile() -> None:
     club.frees_when_they_stand_up(tabs)
 
 
+@pytest.mark.slow
 def test_operators_learn_which_triggers_are_stuck_and_why() -> None:
     club = one_node()
     club.accepts = lambda _: False
@@ -454,6 +467,7 @@ def test_an_explanation_has_her_rooms_her_triggers_and_what_they_wait_for() -> N
         assert words in text
 
 
+@pytest.mark.slow
 def test_an_explanation_says_what_it_has_left_out() -> None:
     club = one_node()
     tab = club.client("ann", gateways=[0])

@@ -287,7 +287,7 @@ def test_a_zone_retired_in_only_one_other_zone_does_not_flap() -> None:
     assert (joins(watcher), leaves(watcher)) == (["bert"], [])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_users_of_a_retired_zone_were_last_seen_at_its_last_contact() -> None:
     """The time of the retirement is not used, and does not override a later goodbye."""
     world = World(ClusterConfig(shards=1, knobs=Knobs()), zones=("a", "b"), seed=1, check_every=500)

@@ -249,7 +249,7 @@ class Restart:
         assert (shown, left, self.reported) == ({*names},) * 3
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_wait_goes_on_while_a_crowd_is_still_returning() -> None:
     """A slow proxy lets two clients through in a second, so no gateway turns any away."""
     restart = Restart(users=70)

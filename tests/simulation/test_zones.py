@@ -115,7 +115,7 @@ def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
         story().__await__().__next__()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silent(
     seed: int,
@@ -153,7 +153,7 @@ def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silen
         story().__await__().__next__()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2, 4))
 def test_a_partition_names_the_whole_zone_whenever_it_begins(seed: int) -> None:
     """Its processes may fall silent a moment earlier, one after another.

@@ -126,7 +126,7 @@ class Service:
 
 
 @pytest.mark.ray
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("first", "second", "workers"),
     [

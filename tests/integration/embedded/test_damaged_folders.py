@@ -74,6 +74,7 @@ def add_foreign_log(path, _draw, folders):
     shutil.copy(folders / "other" / LOG, path.parent)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @settings(max_examples=max(100, settings().max_examples))
 @given(

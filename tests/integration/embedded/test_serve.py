@@ -219,6 +219,7 @@ def test_a_cluster_awaits_a_client_that_has_missed_a_whole_run(operator):
         operator.run("down")
 
 
+@pytest.mark.long
 @pytest.mark.ray
 def test_a_folder_moves_to_a_cluster_and_back(operator, tmp_path):
     port, states = first_of_free_ports(2), {"PRESENCE_STATE_DIR": str(operator.state_dir)}

@@ -109,6 +109,7 @@ def test_a_toy_gets_a_report_in_which_mute_systems_come_last(script, tmp_path):
     assert [one.label for one in report.failures] == ["broken"]
 
 
+@pytest.mark.long
 def test_a_parallel_run_that_falls_behind_runs_again_and_costs_no_result(script, tmp_path):
     orders, toy = tmp_path / "orders", f'{sys.executable} {TOY} "$@"'
     orders.touch()
@@ -130,6 +131,7 @@ def test_a_parallel_run_that_falls_behind_runs_again_and_costs_no_result(script,
     assert [one.label for one in read_report(tmp_path / "out").outcomes] == ["noting", "toy"]
 
 
+@pytest.mark.long
 def test_a_user_who_is_not_root_can_kill_a_machine_of_the_toy(tmp_path):
     require(why_unavailable(as_any_user=True))
     # This user has no capabilities, but still reads the files of the one who runs the tests.

@@ -189,6 +189,7 @@ def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
     assert crowd.check() == 0
 
 
+@pytest.mark.long
 def test_a_new_release_with_a_new_key_stays_after_a_crash(
     cluster: Cluster, crowd: Crowd, states: Path, tmp_path: Path
 ) -> None:

@@ -69,6 +69,7 @@ def test_a_comparison_prints_no_count_that_version_1_lacks(printed):
     assert CAVEAT in output
 
 
+@pytest.mark.long
 def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_compare(tmp_path):
     (tmp_path / "mine.toml").write_text(
         'topology = "halves"\nrepeat = 2\nstrategies = ["ours", "ttl"]\nttl = "5s"\nusers = 999\n'

@@ -80,6 +80,7 @@ def test_a_strategy_that_always_says_offline_is_invalid(actions):
     assert not any(outcome.runs[0].series.present[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("parts", "error", "call"),
     [
@@ -103,6 +104,7 @@ def test_an_exception_fails_only_its_strategy(parts, error, call):
     assert (done.returncode, error in done.stderr, call in done.stderr) == (1, True, True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("what", ["halves", "all"])
 def test_no_report_is_written_if_every_strategy_fails(what):
     done = run(f"{what} --strategies phi.py:stop {SHORT} --users 3")
@@ -111,6 +113,7 @@ def test_no_report_is_written_if_every_strategy_fails(what):
     assert not Path("out").exists()
 
 
+@pytest.mark.long
 def test_a_strategy_that_fails_in_one_topology_keeps_its_other_results():
     write_mine(sites="[Mine(world, site) for site in (0, 1)]")
 

@@ -146,7 +146,7 @@ def test_the_beats_of_a_node_grow_with_the_other_nodes():
 
 
 @pytest.mark.parametrize("pulse_ms", [125, 500])
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_pulse_has_as_many_frames_and_messages_as_in_the_simulator(pulse_ms):
     counted, size = simulate(6, pulse_ms), Size(nodes=6, shards=12, replicas=2)
     workload = Workload(users=120, watched=100, status_changes_per_s=8 * 6 / 120)
