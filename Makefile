@@ -240,6 +240,9 @@ bench-online: $(STAMP)  ## list 19,000 online users, and measure how long client
 bench-webhooks: $(STAMP)  ## let 5,000 of 19,000 users leave during a cut, and time their confirmations (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_webhooks $(ARGS)
 
+bench-triggers: $(STAMP)  ## measure what 50,000 triggers cost while armed, and when they fire (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_triggers $(ARGS)
+
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 

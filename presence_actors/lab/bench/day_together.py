@@ -21,9 +21,18 @@ __all__ = ["measure_together"]
 
 
 def measure_together(
-    systems: Sequence[DaySystem], plan: DayPlan, seed: int, step: Callable[[str], None]
+    systems: Sequence[DaySystem],
+    plan: DayPlan,
+    seed: int,
+    step: Callable[[str], None],
+    around_day: Callable[[Schedule], contextlib.AbstractContextManager[object]] = (
+        contextlib.nullcontext
+    ),
 ) -> list[list[Figure]]:
-    """Return each system's figures of all runs, or raise `InvalidRun` or `Skipped`."""
+    """Return each system's figures of all runs, or raise `InvalidRun` or `Skipped`.
+
+    `around_day` is entered once all users have connected, and left while the systems still run.
+    """
     schedule = make_schedule(plan, seed)
     found: list[list[Figure]] = [[] for _ in systems]
     for run in range(plan.repeats):
@@ -35,8 +44,9 @@ def measure_together(
                 step(f"{prefix}: {plan.users:,} users connect to {system.title}")
                 running, load = stack.enter_context(started(system, plan, schedule.sessions))
                 sides.append(_Side(running, load, schedule, figures))
-            step(f"{prefix}: the day")
-            list(pool.map(_Side.play, sides))
+            with around_day(schedule):
+                step(f"{prefix}: the day")
+                list(pool.map(_Side.play, sides))
             for side in sides:
                 side.verify()
     return found

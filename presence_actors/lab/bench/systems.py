@@ -44,6 +44,7 @@ __all__ = [
     "System",
     "running_of",
     "running_redis",
+    "running_serve",
 ]
 
 
@@ -137,12 +138,23 @@ def _running_ours(**options: Any) -> Iterator[Running]:  # noqa: ANN401
 
 
 @contextlib.contextmanager
-def _running_serve(folder: Path, token_key: bytes) -> Iterator[Running]:
-    key_file = folder / "token.key"
-    key_file.touch(0o600)
-    key_file.write_bytes(token_key)
+def running_serve(
+    folder: Path, token_key: bytes | None, *flags: str, webhook: str = ""
+) -> Iterator[Running]:
+    """Run `presence serve` with its files in a folder. Without a key, it accepts `dev:NAME`."""
+
+    def file_with(key: bytes, name: str) -> Path:
+        (folder / name).touch(0o600)
+        (folder / name).write_bytes(key)
+        return folder / name
+
     command = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json"]
-    command += [f"--data={folder / 'data'}", f"--jwt-key-file={key_file}", "--log-level=error"]
+    command += [f"--data={folder / 'data'}", "--log-level=error", *flags]
+    if token_key is not None:
+        command.append(f"--jwt-key-file={file_with(token_key, 'token.key')}")
+    if webhook:
+        key_file = file_with(secrets.token_hex(32).encode(), "webhook.key")
+        command += [f"--webhook={webhook}", f"--webhook-key-file={key_file}"]
     with child_process(command) as process:
         line = wait_for_line(process, "presence serve", containing=b'"url"')
         yield Running(
@@ -155,7 +167,7 @@ def _running_serve(folder: Path, token_key: bytes) -> Iterator[Running]:
 
 def _running_our_day(folder: Path, token_key: bytes, nodes: int) -> AbstractContextManager[Running]:
     if nodes == 1:
-        return _running_serve(folder, token_key)
+        return running_serve(folder, token_key)
     return _running_ours(token_key=token_key, nodes=nodes)
 
 
