@@ -35,6 +35,9 @@ _CALLS_AT_ONCE: Final = 500
 _PER_COMMAND: Final = 5_000
 _USERS_PER_ROOM: Final = 5
 _TRIGGERS_PER_USER: Final = 10
+#: The users of a burst leave over this many seconds, and later ones have a shorter `after`.
+#: Thousands of goodbyes in one instant would cause a mark before any trigger is due.
+_WAVES: Final = 10
 #: The `after` of the triggers outside the day. The default would only lengthen the run.
 _SHORT_AFTER_S: Final = 5.0
 #: Connecting and setting can take so long that the day's users would turn `away` by themselves.
@@ -174,7 +177,7 @@ def day(context: RunContext) -> Iterator[Figure]:
 
 
 def burst(context: RunContext) -> Iterator[Figure]:
-    """Let many users of two nodes leave at once. One node alone would never doubt."""
+    """Let many triggers of two nodes fall due at one moment. One node alone would never doubt."""
     users, leaving = (1_000, 300) if context.options.quick else (19_000, 5_000)
     tickets = users // _USERS_PER_ROOM
     with contextlib.ExitStack() as stack:
@@ -205,14 +208,19 @@ def burst(context: RunContext) -> Iterator[Figure]:
         _await(app, _ONLINE, users)
         armed = len(firing) + len(staying)
         context.step(f"setting {armed:,} triggers")
-        _arm(app, port, firing + staying)
+        _arm(app, port, staying)
+        for wave in range(_WAVES):
+            its = firing[wave * leaving // _WAVES : (wave + 1) * leaving // _WAVES]
+            _arm(app, port, its, after_s=_SHORT_AFTER_S + _WAVES - wave)
 
         context.step(f"{leaving:,} users leave")
         app("watch", urls=urls)
         left_at = time.monotonic()
-        crowds[0]("sign_off", count=leaving)
+        for wave in range(_WAVES):
+            time.sleep(max(0, left_at + wave - time.monotonic()))
+            crowds[0]("sign_off", count=leaving // _WAVES)
         _await(app, _GONE, leaving)
-        late_s = time.monotonic() - left_at - _SHORT_AFTER_S
+        late_s = time.monotonic() - left_at - _SHORT_AFTER_S - _WAVES
         time.sleep(2 * knobs.unreachable_after_ms / 1_000)
         marks, posted = app("marks"), app("posted")
     yield Figure(f"{leaving:,} of {armed:,} fire: the last is late by", 1, late_s, "s")
