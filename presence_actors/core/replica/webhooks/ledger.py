@@ -89,8 +89,10 @@ def notification(shard: ShardId, key: UserKey, number: int, value: NotifiedValue
 
 def is_known_offline(notified: NotifiedValue, zone: str | None) -> bool:
     """Return whether a zone's receiver has accepted `offline`. None is a zone without receiver."""
-    is_accepted = zone is None or notified.zones.get(zone, notified.state == ACCEPTED)
-    return notified.status == UserStatus.OFFLINE and is_accepted and notified.state != DISPUTED
+    return notified.status == UserStatus.OFFLINE and (
+        zone is None
+        or (notified.zones.get(zone, notified.state == ACCEPTED) and notified.state != DISPUTED)
+    )
 
 
 class Ledger:

@@ -9,9 +9,11 @@ from presence_actors.core.replica.records.adoption import (
     newer_records,
     records_to_compact,
     restored_records,
+    to_report_anew,
 )
+from presence_actors.core.replica.webhooks.ledger import is_known_offline
 from presence_actors.core.replica.webhooks.user_rows import ACCEPTED, DISPUTED
-from presence_actors.core.values import IntentValue, LastSeenValue, NotifiedValue
+from presence_actors.core.values import IntentValue, LastSeenValue, NotifiedValue, decode_notified
 from tests.golden.records import AT, RULES, record
 
 
@@ -112,3 +114,9 @@ def test_the_smallest_ended_origins_are_compacted_beyond_the_limit() -> None:
     assert records_to_compact(durable, running=VersionVector()) == rows[:3]
     assert records_to_compact(durable, running=VersionVector({"a/w0/1": 1})) == rows[1:3]
     assert records_to_compact(durable, running=VersionVector({"a/w0/1": 1, "a/w0/9": 1})) == []
+
+
+def test_a_restored_offline_waits_for_a_receiver_only_where_there_is_one() -> None:
+    """Otherwise a service without a webhook would keep the record for ever."""
+    restored = decode_notified(to_report_anew(told("offline", 5), AT).value)
+    assert [is_known_offline(restored, zone) for zone in ("a", None)] == [False, True]
