@@ -63,8 +63,8 @@ from presence_actors.core.views import DeadNotice, StuckTrigger, TriggersView
 
 __all__ = ["Triggers"]
 
-#: The triggers that one tick takes through each step.
-_STEP: Final = 50
+#: The triggers that one tick takes through each step. All shards of a worker share that tick.
+_STEP: Final = 16
 _RECORDS_STEP: Final = 200
 _STUCK_NAMED: Final = 3
 
