@@ -392,7 +392,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
             Parameter("user", schemas.ID, "Only those of this user."),
             Parameter("room", schemas.ROOM, "Only those of this room."),
             Parameter("limit", schemas.LIMIT, "Triggers per page."),
-            Parameter("page", schemas.CURSOR, "The value of `next` in the previous page."),
+            Parameter("page", schemas.PLACE, "The value of `next` in the previous page."),
         ),
         handler=triggers.page,
     ),

@@ -45,6 +45,8 @@ TOPIC: Final[Schema] = {**ID, "not": {"enum": ["user:", "room:"]}}
 REF: Final[Schema] = {**STRING, "pattern": "^[0-9a-f]{16}$"}
 TEXT: Final = text(limits.TEXT_CHARACTERS_MAX)
 CURSOR: Final[Schema] = {**STRING, "maxLength": CURSOR_CHARACTERS_MAX}
+#: A JSON array that begins with a string, in base64.
+PLACE: Final[Schema] = {**STRING, "pattern": "^Wy[A-Za-z0-9_-]+$"}
 LIMIT: Final = integer(1, limits.QUERY_ENTRIES_MAX)
 #: Milliseconds since 1970. Anything else was meant in another unit.
 MOMENT: Final = integer(10**11, 10**14 - 1)

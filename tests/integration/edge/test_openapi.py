@@ -346,6 +346,7 @@ VALUES = [
     *("x" * (length + more) for length in (16, 32, 128, 140) for more in (0, 1)),
     *("x" * 257, None, True, -1, 0, 1, 1_000, 1_001, 10**11, 10**14),
     *([], [""], ["a,b", "c"], ["user:"], ["a"] * 2_001, {}, {"": {}}, {"a": {}}),
+    "WyJhIix7InVzZXIiOiJiIn1d",  # A place among triggers.
 ]
 
 
