@@ -276,10 +276,10 @@ def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, ne
     """That zone stores the trigger and the kept entry. Then it is upgraded under them."""
     (home / "hook").touch(mode=0o600)
     (home / "hook").write_bytes(KEY)
-    port = first_of_free_ports(1)
+    port = first_of_free_ports(2)
     with WebhookReceiver(KEY).in_thread() as app:
         hook = f"--webhook {app.url} --webhook-key-file hook"
-        first = up(old, home, f"--link-port {port} {hook}", nodes=1)
+        first = up(old, home, f"--link-port {port} {hook}")
         second = up(new, home, f"--zone b --join 127.0.0.1:{port} {hook}", nodes=1)
 
         def freed() -> list[str]:
