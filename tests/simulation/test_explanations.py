@@ -111,6 +111,7 @@ def test_the_strongest_device_decides_and_each_has_its_gateway_and_rooms():
         ("connected", "phone"),
         ("connected", "desktop"),
         ("status_set", "phone"),
+        ("room_joined", "phone"),
     ]
 
 
@@ -270,13 +271,13 @@ def test_a_gateway_without_replicas_says_so_and_lists_the_session_that_it_withho
 
 
 @pytest.mark.slow
-def test_only_the_last_twenty_transitions_are_shown():
+def test_only_the_last_sixty_transitions_are_shown():
     scene = Scene()
     alice = scene.arrive(ALICE, 0)
-    for status in 15 * ["away", "dnd"]:
+    for status in 35 * ["away", "dnd"]:
         scene.ask(alice, Set(status=status))
     scene.ask(alice, Bye())
-    assert scene.reasons() == [*19 * ["status_set"], "bye"]
+    assert scene.reasons() == [*59 * ["status_set"], "bye"]
 
 
 @pytest.mark.slow

@@ -668,8 +668,8 @@ class World:
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name), keeps=client.keeps)
-            identity = msgspec.structs.replace(identity, profile=client.profile)
+            identity = Identity(Namespace("default"), UserId(client.name))
+            identity = msgspec.structs.replace(identity, profile=client.profile, keeps=client.keeps)
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 
