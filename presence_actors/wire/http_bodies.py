@@ -148,7 +148,7 @@ class ActivityBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class TriggerBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who must be gone: a user from a room, a user from all devices, or everybody from a room."""
+    """The absence to await: of a user from a room or from all devices, or of all from a room."""
 
     # Null is refused. Otherwise a caller's missing user would wait for the whole room.
     user: str | UnsetType = UNSET
