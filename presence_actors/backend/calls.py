@@ -8,7 +8,7 @@ import inspect
 import math
 import time
 import warnings
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, Final, Literal, Self, TypeVar
 from urllib.parse import quote
@@ -220,10 +220,7 @@ class Signer:
         Raises:
             WebhookRefused: The request is forged, altered, or more than 5 minutes old.
         """
-        keys = self._gateways.access.webhook_keys
-        if not keys:
-            raise UsageError("the backend has no key for webhooks", remedy="give webhook_key=")
-        return webhooks.read(keys, headers, _bytes(body, "body"), time.time())
+        return webhooks.read(self._receiver_keys(), headers, _bytes(body, "body"), time.time())
 
     def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
         """Do what `read_webhook` does, for a receiver that gets only changes of status.
@@ -231,13 +228,13 @@ class Signer:
         Raises:
             WebhookRefused: As there, and also for the webhook of a trigger.
         """
-        event = self.read_webhook(headers, body)
-        if isinstance(event, webhooks.Gone):
-            raise webhooks.WebhookRefused(
-                "the webhook is a presence.gone, and verify_webhook returns only status changes; "
-                "call read_webhook instead"
-            )
-        return event
+        return webhooks.verify(self._receiver_keys(), headers, _bytes(body, "body"), time.time())
+
+    def _receiver_keys(self) -> Sequence[bytes]:
+        keys = self._gateways.access.webhook_keys
+        if not keys:
+            raise UsageError("the backend has no key for webhooks", remedy="give webhook_key=")
+        return keys
 
 
 class AsyncBackend(Signer):
