@@ -322,8 +322,11 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
     assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
 
 
+SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(51, 31, 500139, 600110, 600192, 700028, 700122, fresh=10))
+@pytest.mark.parametrize("seed", seeds(*SICK, fresh=10))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
     """Guarantee G1."""
     assert run_seed(seed, Options(PROMISE)).violation is None

@@ -39,6 +39,8 @@ class Troubles:
         self._struck: dict[str, int] = {}
         #: {(worker, shard): for how many rounds in a row it has been able to get the data}.
         self._synced: dict[tuple[NodeId, ShardId], int] = {}
+        #: The (worker, shard) whose data is in a file at that worker's home.
+        self._filed: set[tuple[NodeName, ShardId]] = set()
         #: Until when the clients of a zone that has restarted as a whole may return.
         self.restarts_until = 0
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
@@ -79,7 +81,8 @@ class Troubles:
             self._note_restarts()
         for one in (one for one in world.running if is_gateway(one.name)):
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
-            if age_ms >= FRESH_MS and why != "draining":
+            is_replaced = world.processes[one.name] is not one  # Its successor answers for it.
+            if age_ms >= FRESH_MS and why != "draining" and not is_replaced:
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
         world.after(_ROUND_MS, self._round)
 
@@ -131,7 +134,9 @@ class Troubles:
             replicas = self._replicas(zone, shard)
             workers = [world.processes[name] for name in machines_of(self._plan, zone)]
             peers = [one for one in replicas if one in workers]
-            has_file = any(world.place_of(one) == one.name for one in peers)
+            at_home = [one for one in peers if world.place_of(one) == one.name]
+            self._filed |= {(one.name, shard) for one in at_home if self._has_data(one, shard)}
+            has_file = any((one.name, shard) in self._filed for one in at_home)
             for one in replicas:
                 rounds = self._synced.get((one.node, shard), 0) if is_faulty else _SYNC_ROUNDS
                 if rounds < _SYNC_ROUNDS:
