@@ -55,9 +55,21 @@ _HORIZON_MS: Final = 3_600_000
 _LEASE_MS: Final = 20_000
 #: A lease must outlast a change of replicas, and the notice of its own end.
 _SILENCES_PER_LEASE: Final = 3
-#: The backoff of the JavaScript client, and the default of the Python one. Gateways have no say.
+#: The backoff of the JavaScript client, and the default of the Python one, unless `welcome` has a
+#: shorter one.
 _CLIENT_JITTER_MS: Final = 10_000
 _CLIENT_BACKOFF_MS_MAX: Final = 60_000
+#: What `Knobs.quick` changes. The times between servers stay, since they decide what is a fault.
+_QUICK: Final = {
+    "heartbeat_ms": 3_000,
+    "client_lease_ms": 8_000,
+    "grace_connection_ms": 8_000,
+    "grace_gateway_ms": 16_000,
+    "lease_ms": 9_000,
+    "reconnect_jitter_ms": 4_000,
+    "reconnect_ms_max": 5_000,
+    "client_backoff_ms": 5_000,
+}
 _LIMIT_MAX: Final = 10_000_000
 _PUBLIC_URL: Final = r"wss?://([^\s@#?{}]|\{n\})+"
 
@@ -147,6 +159,19 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: the second.
     reconnect_jitter_ms: int = 10_000
     reconnect_ms_max: int = 60_000
+    #: If shorter than the default, `welcome` tells clients to pause no longer between attempts, and
+    #: servers rely on that. Clients of release 0.3.0 or earlier ignore it.
+    client_backoff_ms: int = _CLIENT_BACKOFF_MS_MAX
+
+    @classmethod
+    def quick(cls, **overrides: int) -> Knobs:
+        """Return the preset of short times, with these settings changed.
+
+        >>> Knobs.quick().lost_grace_ms, Knobs.quick(grace_connection_ms=12_000).lost_grace_ms
+        (16000, 20000)
+        """
+        least_ms = _SILENCES_PER_LEASE * overrides.get("unreachable_after_ms", 0)
+        return cls(**_QUICK | {"lease_ms": max(_QUICK["lease_ms"], least_ms)} | overrides)
 
     def __post_init__(self) -> None:
         """Derive two settings, also in a copy of the defaults that leaves them no room."""
@@ -235,6 +260,11 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.grace_gateway_ms, self.client_lease_ms + self.grace_connection_ms)
 
     @property
+    def told_backoff_ms(self) -> int | None:
+        """The limit on a client's backoff for `welcome`, or None if clients keep their own."""
+        return self.client_backoff_ms if self.client_backoff_ms < _CLIENT_BACKOFF_MS_MAX else None
+
+    @property
     def relapse_ms(self) -> int:
         """A server that fails again within this time has not recovered."""
         return 10 * self.unreachable_after_ms
@@ -294,9 +324,9 @@ def for_any_client(knobs: Knobs) -> Knobs:
     """Return the settings of a server whose clients have their own, unlike simulated ones.
 
     A server reads `reconnect_ms_max` only to wait for clients, so a lower value would end its waits
-    while they are still backing off.
+    while they are still backing off. Only `client_backoff_ms` reaches them.
     """
-    longest_ms = max(knobs.reconnect_ms_max, _CLIENT_BACKOFF_MS_MAX)
+    longest_ms = max(knobs.reconnect_ms_max, knobs.told_backoff_ms or _CLIENT_BACKOFF_MS_MAX)
     return msgspec.structs.replace(knobs, reconnect_ms_max=longest_ms)
 
 
