@@ -241,6 +241,8 @@ class Directory(Portable, frozen=True):
     files: Roster = Roster()
     #: {machine on `roster`: the id of the Ray node in which its newest gateway started}.
     ray_nodes: dict[str, str] = msgspec.field(default_factory=dict)
+    #: {machine of a worker: its rack, if it names one}, also while the machine is silent.
+    racks: dict[str, str] = msgspec.field(default_factory=dict)
 
     def seat_names(self) -> list[NodeName]:
         """Return the names of all seats, workers first."""

@@ -425,6 +425,8 @@ class Supervision:
         vacant = (name for name in roster.vacant if name not in map(name_of, roster.running))
         roster = msgspec.structs.replace(roster, vacant=tuple(vacant))
         ray_nodes = before.ray_nodes | {one.host: one.ray_node for one in self._of_role("gateway")}
+        files = self._enlisted(before.files, "worker")
+        racks = before.racks | {one.host: one.rack for one in self._of_role("worker")}
         renewed = msgspec.structs.replace(
             before,
             workers=self._workers(listening, layout),
@@ -433,7 +435,8 @@ class Supervision:
             layout=layout,
             change=self.change,
             ray_nodes={at: ray_nodes[at] for at in roster.running.values() if ray_nodes.get(at)},
-            files=self._enlisted(before.files, "worker"),
+            files=files,
+            racks={at: racks[at] for at in files.running.values() if racks.get(at)},
         )
         renewed = msgspec.structs.replace(renewed, roster=self._with_leases(roster, renewed))
         if renewed == before:

@@ -31,6 +31,7 @@ from presence_actors.actors.health.diagnosis import (
     utc_text,
 )
 from presence_actors.actors.health.monitor import ray_answers
+from presence_actors.actors.health.racks import Aftermath, judge_racks
 from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.core.ids import NodeName, name_of, zone_of
@@ -129,7 +130,7 @@ def _once_for_each_subject(checks: Iterable[Check]) -> list[Check]:
 
 
 def _layout(survey: Survey) -> Iterator[Check]:
-    """Check that a zone on several machines is certain again after it has lost any one."""
+    """Check that a zone on several machines is certain again after losing one, or a rack."""
     directory = survey.directory
     if not (directory.roster and directory.roster.leases and directory.layout):
         return
@@ -143,6 +144,10 @@ def _layout(survey: Survey) -> Iterator[Check]:
     )
     if len({*places.values(), *directory.roster.running.values()}) == 1:
         return
+    racks = {at: directory.racks.get(at, "") for at in sorted({*places.values()})}
+    verdict = judge_racks([*racks.values()], lease.ms)
+    if verdict.warning:
+        yield Check("cluster", Level.WARNING, verdict.warning)
     if machines < MACHINES_MIN:
         text = (
             f"workers run on only {machines} of the {MACHINES_MIN} machines that a majority needs: "
@@ -158,9 +163,24 @@ def _layout(survey: Survey) -> Iterator[Check]:
         )
     else:
         text = f"any one of {machines} machines may be lost; the lease is {seconds(lease.ms)}"
-        yield Check("cluster", Level.OK, text)
+        if not verdict.warning:
+            yield Check("cluster", Level.OK, text + _of_racks(racks, verdict.aftermath))
         return
     yield Check("cluster", Level.WARNING, text)
+
+
+def _of_racks(racks: Mapping[str, str], aftermath: Aftermath) -> str:
+    """Return what to add about racks that need no warning. Without labels, nothing is known."""
+    if not any(racks.values()):
+        return "; no rack is known, so name any that they share with --rack-label"
+    if aftermath is Aftermath.LAPSES:
+        text = "; the service ends that long after the loss of the fullest rack"
+    elif aftermath is Aftermath.STAYS_IN_DOUBT:
+        text = "; the marks stay after the loss of the fullest rack"
+    else:
+        text = "; any one rack may be lost too"
+    unnamed = [at for at, rack in racks.items() if not rack]
+    return text + (f", but the rack of {listed(unnamed)} is unknown" if unnamed else "")
 
 
 def _clocks(survey: Survey) -> Iterator[Check]:

@@ -68,6 +68,7 @@ def up(
     """Start a cluster. It keeps running until `presence down`.
 
     If the cluster is already running with other options, says what would change, and fails.
+    A failed start leaves nothing running. Its own Ray gets a limit of up to 65,536 open files.
     """
     requested = given.settings()
     timeout_s = parse_span("--timeout", timeout) / 1_000
@@ -195,6 +196,7 @@ def _unread(cluster: "Cluster") -> str | None:
 
 
 def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
+    from presence_actors.actors.health.racks import judge_racks
     from presence_actors.actors.local.addresses import is_wildcard
     from presence_actors.actors.local.state_folder import command_for
     from presence_actors.edge.auth.headers import is_loopback_host
@@ -213,8 +215,13 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
     for address in cluster.link_addresses[:1]:
         tls = " --link-tls DIR" if config.link_tls else ""
         say(f"to join another zone to it: presence up --zone NAME --join {address}{tls}")
-    if metrics := [one.metrics_url for one in cluster.descriptions() if one.metrics_url]:
+    described = cluster.descriptions()
+    if metrics := [one.metrics_url for one in described if one.metrics_url]:
         say(f"metrics: {', '.join(metrics)}")
+    racks = {one.host: one.rack for one in described if one.role == "worker" and one.host}
+    verdict = judge_racks([*racks.values()], config.knobs.lease_ms)
+    if waited and verdict.warning:  # Otherwise some machines may not have reported yet.
+        warn(f"warning: {verdict.warning}")
     if waited and (wait := cluster.restart_wait()):
         say(wait)
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")

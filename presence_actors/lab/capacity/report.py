@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.actors.health.racks import Aftermath, judge_racks
 from presence_actors.cli.output import clean
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.shared.pulse import pulse_ms_of
@@ -69,6 +70,9 @@ class RackLoss(msgspec.Struct, frozen=True, kw_only=True):
     #: The shards that lose all replicas: with `--rack-label`, and on average without it.
     shards: int
     shards_without_label: float
+    #: What becomes of the other machines, and the risk with its remedies if there is one.
+    aftermath: Aftermath
+    warning: str | None
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
@@ -203,12 +207,15 @@ def _rack_loss(plan: Plan, racks: int) -> RackLoss:
     size, machines = plan.zone.size, plan.machines_per_zone
     lost = math.ceil(machines / racks)
     by_chance = size.shards * math.comb(lost, size.replicas) / math.comb(machines, size.replicas)
+    verdict = judge_racks([str(1 + index % racks) for index in range(machines)], Knobs().lease_ms)
     return RackLoss(
         racks=racks,
         machines=lost,
         connections=round(plan.zone.work["connection"] * lost / machines),
         shards=0 if min(racks, size.replicas) > 1 else math.ceil(by_chance),
         shards_without_label=by_chance,
+        aftermath=verdict.aftermath,
+        warning=verdict.warning,
     )
 
 
@@ -223,7 +230,15 @@ def _shares(use: dict[str, float], groups: dict[str, tuple[str, ...]]) -> dict[s
 
 _WIDTH: Final = 88
 _LABEL: Final = 14
+#: With more nodes in all zones, their stalls add up to a doubt that an app notices.
+_NODES_CALM_MAX: Final = 30
 
+_AFTERMATHS: Final = {
+    Aftermath.HEALS: "The rest serve, and the marks end by themselves",
+    Aftermath.STAYS_IN_DOUBT: "The rest serve, but the marks stay until an operator acts",
+    Aftermath.LAPSES: "The rest are fewer than half, and send all clients away",
+    Aftermath.STOPS: "No machine is left",
+}
 _LIMITS: Final[dict[Limit, str]] = {
     "cpu": "CPU. A node runs on one core.",
     "mesh": (
@@ -271,8 +286,9 @@ def lines_of(report: Report) -> Iterator[str]:
     for part in (_result_lines(result), _share_lines(result), _bottleneck(result), _start(result)):
         yield ""
         yield from part
-    yield ""
-    yield from _paragraph(_extrapolation(result))
+    for text in (*_warnings(result), _extrapolation(result)):
+        yield ""
+        yield from _paragraph(text)
 
 
 def _assumptions(given: Assumptions) -> Iterator[str]:
@@ -377,9 +393,21 @@ def _result_lines(result: Result) -> Iterator[str]:
     yield from _row(
         "Lost rack",
         f"1 of {loss.racks} takes {_some(loss.machines, 'machine')} and {loss.connections:,} "
-        f"connections. It closes {_some(loss.shards, 'shard')} with --rack-label, and about "
-        f"{loss.shards_without_label:,.0f} without",
+        f"connections. {_AFTERMATHS[loss.aftermath]}. Shards that lose all replicas: "
+        f"{loss.shards:,} with --rack-label, and about {loss.shards_without_label:,.0f} without",
     )
+
+
+def _warnings(result: Result) -> Iterator[str]:
+    if result.rack_loss.warning:
+        yield f"Warning: {result.rack_loss.warning}."
+    if (nodes := result.zones * result.nodes_per_zone) > _NODES_CALM_MAX:
+        yield (
+            f"Doubt grows with the number of nodes, and a cluster of this plan has {nodes:,}. "
+            "While any one is silent, no offline is certain. By arithmetic, if each stalls for 4 s "
+            "once an hour, an offline is certain for 93% of the time with 30 nodes, 63% with 90 "
+            "and 9% with 300. See docs/operating.md#doubt-grows-with-size"
+        )
 
 
 def _share_lines(result: Result) -> Iterator[str]:
@@ -441,7 +469,7 @@ def _row(label: str, text: str) -> list[str]:
 
 
 def _paragraph(text: str) -> list[str]:
-    return textwrap.wrap(text, _WIDTH)
+    return textwrap.wrap(text, _WIDTH, break_on_hyphens=False)
 
 
 def _number(value: float) -> str:

@@ -355,6 +355,21 @@ def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:
     assert {len({racks[int(name[-1])] for name in names}) for names in table.values()} == {2}
 
 
+def test_the_directory_keeps_a_rack_until_its_machine_names_another_or_none() -> None:
+    def renewed(supervision: Supervision, *racks: str) -> dict[str, str]:
+        for index, rack in enumerate(racks):
+            one = description_of(f"a/w{index}", host=str(index))
+            supervision.learn(msgspec.structs.replace(one, rack=rack))
+        supervision.renew_directory(instant=Instant(60_000), wall=WallMs(1_000))
+        return supervision.directory.racks
+
+    config = ClusterConfig(workers=3, gateways=1)
+    first, second = (Supervision(config, started=Instant(0)) for _ in range(2))
+    assert renewed(first, "r", "s", "s") == {"0": "r", "1": "s", "2": "s"}
+    second.recover(first.directory)
+    assert renewed(second, "", "t") == {"1": "t", "2": "s"}
+
+
 def test_an_operator_removes_a_machine_that_the_zone_knows() -> None:
     supervision = replaced_on("other")
     with pytest.raises(UsageError, match="no machine typo") as refusal:

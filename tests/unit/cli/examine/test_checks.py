@@ -127,13 +127,37 @@ def test_a_containers_limit_caps_the_memory(tmp_path) -> None:
     ],
 )
 def test_a_layout_that_cannot_heal_is_named(workers, gateways, replicas, words) -> None:
+    assert any(line.startswith(words) for line in layout_lines(workers, gateways, replicas))
+
+
+@pytest.mark.parametrize(
+    ("racks", "lease_ms", "level", "words"),
+    [
+        ("abb", 20_000, "warning", "rack b has 2 of 3 machines"),
+        ("aabb", 20_000, "warning", "rack a has 2 of 4 machines"),
+        ("abb", 1_800_000, "ok", "the service ends that long after the loss of the fullest rack"),
+        ("aabb", 1_800_000, "ok", "the marks stay after the loss of the fullest rack"),
+        ("abc", 20_000, "ok", "any one rack may be lost too"),
+        ("ab.", 20_000, "ok", "but the rack of z is unknown"),
+        ("...", 20_000, "ok", "no rack is known"),
+    ],
+)
+def test_a_layout_is_judged_by_its_racks(racks, lease_ms, level, words) -> None:
+    machines = "xyzv"[: len(racks)]
+    (line,) = (one for one in layout_lines(machines, machines, 2, racks, lease_ms) if "rack" in one)
+    assert line.startswith(level)
+    assert words in line
+
+
+def layout_lines(workers, gateways, replicas, racks="", lease_ms=20_000) -> list[str]:
     survey = Zone(workers=len(workers), gateways=len(gateways)).survey()
+    named = {at: rack for at, rack in zip(workers, racks, strict=False) if rack != "."}
     voters = {f"a/w{number}/1": at for number, at in enumerate(workers)}
     running = {f"a/g{number}/1": at for number, at in enumerate(gateways)}
     entries = tuple(GatewayEntry(one[:-2], one, "") for one in running)
-    roster = Roster(running, leases=(Lease(20_000, voters, (*running,)),))
+    roster = Roster(running, leases=(Lease(lease_ms, voters, (*running,)),))
     directory = replace(
-        survey.directory, gateways=entries, roster=roster, layout=Layout({}, replicas)
+        survey.directory, gateways=entries, roster=roster, layout=Layout({}, replicas), racks=named
     )
     checks = check_survey(replace(survey, directory=directory), ENVIRONMENT)
-    assert any(f"{one.level} {one.text}".startswith(words) for one in checks)
+    return [f"{one.level} {one.text}" for one in checks]

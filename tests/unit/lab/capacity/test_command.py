@@ -139,6 +139,27 @@ def test_the_loss_of_a_rack_closes_shards_unless_they_have_a_replica_in_another(
         assert (loss["shards"], loss["connections"]) == (shards, 1_000 if shards else 500)
 
 
+def said(words: str) -> str:
+    return " ".join(run_here("plan", *words.split()).stdout.split())
+
+
+@pytest.mark.slow
+def test_a_plan_warns_of_a_rack_with_most_machines_and_names_both_remedies():
+    words = "--users 1k --replicas 3 --racks"
+    assert plan(*words.split(), "2")["result"]["rack_loss"]["aftermath"] == "lapses"
+    text = said(f"{words} 2")
+    assert "The rest are fewer than half, and send all clients away" in text
+    assert all(part in text for part in ("2 of 3 machines", "a third rack", "--knob lease=30m"))
+    assert "Warning" not in said(f"{words} 3")
+
+
+@pytest.mark.slow
+def test_a_plan_of_more_than_30_nodes_in_all_zones_says_that_doubt_grows():
+    words = "--users 1k --replicas 10 --zones"
+    assert "Doubt grows" not in said(f"{words} 3")
+    assert "a cluster of this plan has 40." in said(f"{words} 4")
+
+
 @pytest.mark.slow
 def test_a_small_app_is_advised_one_process_and_else_four_shards():
     small, text = plan("--users", "5k"), run_here("plan", "--users", "5k").stdout
