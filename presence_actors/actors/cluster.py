@@ -282,6 +282,11 @@ class Cluster:
             has_own_environment=self._state.local_ray is None
             and machine_tasks.needs_own_environment(self.config),
         )
+        # A new head, or a job on Kubernetes, has no state folder that knows of the last run.
+        # Without a wait, the users of that run would be certainly offline before they can return.
+        is_unknown = settings.ended is None and self._state.local_ray is None
+        if is_unknown and machine_tasks.has_served(settings):
+            settings = replace(settings, ended=WallMs(0))
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
         self._state = replace(self._state, generation=self._generation)

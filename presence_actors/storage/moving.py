@@ -10,7 +10,7 @@ from presence_actors.storage.folders import make_folder, replace_durably
 from presence_actors.storage.record_file import RecordFile
 from presence_actors.storage.worker_disk import delete_record_file, files_of_zone, traces_of_loss
 
-__all__ = ["FileName", "add_file", "list_files", "read_file", "remove_file"]
+__all__ = ["FileName", "add_file", "has_served", "list_files", "read_file", "remove_file"]
 
 
 class FileName(NamedTuple):
@@ -25,6 +25,13 @@ def list_files(folder: Path, zone: str) -> list[FileName]:
     paths = (*files_of_zone(folder, zone), *traces_of_loss(folder, zone))
     with translated_errors():
         return [FileName(one.name, one.stat().st_mtime_ns) for one in paths]
+
+
+def has_served(folder: Path, zone: str) -> bool:
+    """Return whether a zone has run on several machines with this folder, or is restored to it."""
+    with contextlib.suppress(OSError):
+        return any(folder.glob(f"{zone}.*.claim")) or any(folder.glob(f"{zone}.w*.*.sqlite"))
+    return False
 
 
 def read_file(folder: Path, name: str) -> bytes:

@@ -11,6 +11,7 @@ from ray.exceptions import RayError
 
 from presence_actors.actors.ray import actor_factory, connection
 from presence_actors.actors.release import Installation, this_installation, this_release
+from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 from presence_actors.runtime.logs.files import Cursor, read_after
@@ -21,6 +22,7 @@ __all__ = [
     "MachineLogs",
     "collect_files",
     "copy_file",
+    "has_served",
     "move_file",
     "needs_own_environment",
     "require_installed",
@@ -74,6 +76,21 @@ def needs_own_environment(config: ClusterConfig) -> bool:
     except UsageError:
         return False
     return True
+
+
+def has_served(settings: Settings) -> bool:
+    """Return whether the data folder of a machine shows an earlier run of the zone."""
+    if settings.data_folder is None:
+        return False
+    folder, config = Path(settings.data_folder), settings.config
+
+    def ask(machine: str) -> object:
+        return actor_factory.run_on(
+            machine, moving.has_served, folder, config.zone, settings=settings
+        )
+
+    with connection.translated(f"a machine of cluster {config.zone}"), ThreadPoolExecutor() as pool:
+        return any(pool.map(ask, actor_factory.wanted_machines(config).values()))
 
 
 def _find_error(address: str, machine: str) -> UsageError | None:

@@ -17,8 +17,10 @@ from presence_actors.core.events import DiskRead, SaveAnswered
 from presence_actors.core.stored import ShardChanges
 from presence_actors.errors import UsageError
 from presence_actors.storage import record_file
+from presence_actors.storage.claims import claimed
 from presence_actors.storage.driver import DiskDriver
 from presence_actors.storage.errors import FileTooNew
+from presence_actors.storage.moving import add_file, has_served
 from presence_actors.storage.record_file import RecordFile
 from presence_actors.storage.worker_disk import WorkerDisk
 from tests.golden.records import CHANGES, KEY, as_changes
@@ -244,6 +246,15 @@ def collect(root: Path, machines: str) -> None:
         return function(root / machine[0] / folder, *arguments)
 
     collect_files(Path(), ClusterConfig(nodes=1), machines.split(), run_on)
+
+
+def test_a_claim_or_a_restored_file_shows_that_a_zone_has_served(tmp_path: Path) -> None:
+    assert not has_served(tmp_path / "new", "a")
+    with claimed(tmp_path, "a/g0/1", "10.0.0.1"):
+        pass
+    assert (has_served(tmp_path, "a"), has_served(tmp_path, "b")) == (True, False)
+    add_file(tmp_path, "b.w0.sqlite", b"")
+    assert has_served(tmp_path, "b")
 
 
 def test_the_files_of_machines_without_a_worker_move_to_one_with_a_worker(tmp_path: Path) -> None:
