@@ -1,5 +1,9 @@
 # A presence cluster of three nodes on Kubernetes, for the KubeRay operator 1.7.
 # README.md in this folder has the commands, including those that make the secret and config maps.
+#
+# For another node, add a worker group, a volume claim, a line in nginx.conf and an index in preStop,
+# raise minAvailable, and run `presence scale`. Each node needs a host of its own.
+# To read metrics from another pod, open their ports in the network policy.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -68,13 +72,12 @@ spec:
         spec:
           <<: &pod
             securityContext: *not-root
+            # Each pod counts as a machine. If a host with two were lost, the third would lapse.
             affinity:
               podAntiAffinity:
-                preferredDuringSchedulingIgnoredDuringExecution:
-                  - weight: 100
-                    podAffinityTerm:
-                      topologyKey: kubernetes.io/hostname
-                      labelSelector: {matchLabels: {app: presence, role: worker}}
+                requiredDuringSchedulingIgnoredDuringExecution:
+                  - topologyKey: kubernetes.io/hostname
+                    labelSelector: {matchLabels: {app: presence, role: worker}}
             terminationGracePeriodSeconds: 120
             containers:
               - name: ray

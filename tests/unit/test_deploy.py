@@ -66,14 +66,17 @@ def test_the_images_python_has_ray_for_the_cleanup_job_of_kuberay() -> None:
     assert f"\nENV PATH={environment}/bin:$PATH\n" in image.rpartition("\nFROM ")[2]
 
 
-def test_pods_wait_for_the_head_may_share_a_host_and_are_evicted_one_by_one() -> None:
+def test_pods_wait_for_the_head_need_a_host_each_and_are_evicted_one_by_one() -> None:
     kinds = {one["kind"]: one.get("spec") for one in yaml.safe_load_all(MANIFEST)}
     groups, budget = kinds["RayCluster"]["workerGroupSpecs"], kinds["PodDisruptionBudget"]
     assert budget["minAvailable"] == len(groups) - 1
     for template in (group["template"] for group in groups):
         assert budget["selector"]["matchLabels"] == template["metadata"]["labels"]
         pod, wait = template["spec"], "RAY_gcs_rpc_server_reconnect_timeout_s"
-        assert all(rule.startswith("preferred") for rule in pod["affinity"]["podAntiAffinity"])
+        rules = pod["affinity"]["podAntiAffinity"]
+        (apart,) = rules["requiredDuringSchedulingIgnoredDuringExecution"]
+        assert apart["topologyKey"] == "kubernetes.io/hostname"
+        assert apart["labelSelector"] == budget["selector"]
         settings = {one["name"]: one for one in pod["containers"][0]["env"]}
         assert settings[wait]["valueFrom"]["configMapKeyRef"]["key"] == wait in RAY_SETTINGS
         assert settings["RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"]["value"] == "0"
