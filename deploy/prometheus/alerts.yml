@@ -1,4 +1,5 @@
 # Alert rules for presence-actors. `runbook` is a path in its source tree.
+# `python -m tests.reference` lists them in docs/reference/monitoring.md.
 groups:
   # One alert for each kind of trouble that `presence status` reports. Every gateway judges the
   # whole zone, and `max` makes one alert of their reports.
@@ -11,9 +12,9 @@ groups:
         annotations:
           summary: Machine {{ $labels.subject }} of zone {{ $labels.zone }} is silent
           description: >-
-            The machine is down or cut off, and its processes will start elsewhere. `presence
-            status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            The machine is down or cut off, and its processes will start elsewhere. This ends when
+            it is back or its lease has run out, unless a shard lacks its records.
+          runbook: docs/operating.md#a-machine-is-lost-or-cut-off
 
       - alert: PresenceRaySilent
         expr: max by (zone, subject) (presence_trouble{kind="ray_silent"}) > 0
@@ -23,8 +24,8 @@ groups:
           summary: Ray's control service of zone {{ $labels.zone }} does not answer
           description: >-
             Ray's head is down or cut off. Clients are served, but no process can be restarted.
-            `presence status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            Start the head.
+          runbook: docs/operating.md#the-head-restarts
 
       - alert: PresenceSupervisorMissing
         expr: max by (zone, subject) (presence_trouble{kind="supervisor_missing"}) > 0
@@ -33,8 +34,8 @@ groups:
         annotations:
           summary: The supervisor of zone {{ $labels.zone }} is missing
           description: >-
-            Ray has not restarted it. Clients are served, but a restarted process cannot rejoin.
-            `presence status` has the remedy.
+            Ray has not restarted the supervisor. Clients are served, but a restarted process cannot
+            rejoin. If this lasts, stop and start the cluster.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceChangeHalted
@@ -44,9 +45,9 @@ groups:
         annotations:
           summary: A change of zone {{ $labels.zone }} has halted
           description: >-
-            A step of `presence scale` or `presence restart --rolling` cannot finish. `presence
-            status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            A step of `presence scale` or `presence restart --rolling` cannot finish. Mend the cause
+            that `presence status` names, or undo the change.
+          runbook: docs/changes.md#while-a-change-is-under-way
 
       - alert: PresenceProcessSilent
         expr: max by (zone, subject) (presence_trouble{kind="process_silent"}) > 0
@@ -56,8 +57,8 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} does not answer
           description: >-
-            The process is dead, hangs, or is cut off. Its shards have one replica less, and its
-            clients move. `presence status` has the remedy.
+            The process is dead, overloaded or hangs. Its shards have one replica less, and its
+            clients move. End one that hangs, and Ray restarts it.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceClockOff
@@ -67,8 +68,8 @@ groups:
         annotations:
           summary: The clock of {{ $labels.subject }} is off, seen from zone {{ $labels.zone }}
           description: >-
-            The clock differs from the others by more than drift_ms_max, so replicas may refuse
-            writes. `presence status` has the remedy.
+            The clock differs from most others by more than drift_ms_max. Synchronise it. If
+            `presence status` then says that a worker takes no writes, restart that worker.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceDiskFailing
@@ -79,9 +80,9 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} cannot save to its disk
           description: >-
-            The disk is full, read-only or stuck. The worker serves from memory. `presence status`
-            has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            The disk is full, read-only or stuck, and the worker serves from memory. Free or mend
+            it.
+          runbook: docs/storage.md#trouble-with-the-disk
 
       - alert: PresenceCertificateUnfit
         expr: max by (zone, subject) (presence_trouble{kind="certificate"}) > 0
@@ -91,9 +92,9 @@ groups:
           summary: >-
             The certificate of {{ $labels.subject }} in zone {{ $labels.zone }} needs attention
           description: >-
-            The certificate is in the last tenth of its life, or its new files are unusable.
-            `presence status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            The certificate is in the last tenth of its life, or its new files are unusable. Renew
+            it.
+          runbook: docs/zones.md#renew-or-change
 
       - alert: PresenceLinkDown
         expr: max by (zone, subject) (presence_trouble{kind="link_down"}) > 0
@@ -103,8 +104,8 @@ groups:
           summary: A peer link of {{ $labels.subject }} in zone {{ $labels.zone }} is down
           description: >-
             Both ends run, but the network or TLS keeps their link closed. `presence status` has the
-            remedy.
-          runbook: docs/monitoring.md#presence-status
+            link's error.
+          runbook: docs/operating.md#a-link-or-a-machine-is-sick
 
       - alert: PresenceZoneSilent
         expr: max by (zone, subject) (presence_trouble{kind="zone_silent"}) > 0
@@ -113,9 +114,9 @@ groups:
         annotations:
           summary: Zone {{ $labels.subject }} is silent to zone {{ $labels.zone }}
           description: >-
-            That zone is down or cut off, so its users show as unreachable. `presence status` has
-            the remedy.
-          runbook: docs/monitoring.md#presence-status
+            That zone is down or cut off, so its users show as unreachable. If it is gone for good,
+            retire it.
+          runbook: docs/zones.md#retire-a-zone
 
       - alert: PresenceGatewayRefusing
         expr: max by (zone, subject) (presence_trouble{kind="refusing"}) > 0
@@ -125,8 +126,8 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} refuses clients
           description: >-
-            The gateway is full or out of file descriptors, too many clients connect at once, it
-            has no public keys, or most tokens are invalid. `presence status` has the remedy.
+            The gateway is full or overloaded, has no public keys, or refuses most tokens. Add a
+            gateway, raise its limit on open files, or check the keys.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceNotReady
@@ -137,9 +138,9 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} is not ready
           description: >-
-            The process cannot start, lacks shards, keeps failing, or has lost its lease. `presence
-            status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            The process cannot start, lacks shards or their records, keeps failing, or has lost its
+            lease. `presence status` has the remedy.
+          runbook: docs/operating.md#with-health-checks
 
       - alert: PresenceReplicaLagging
         expr: max by (zone, subject) (presence_trouble{kind="lag"}) > 0
@@ -149,8 +150,7 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} lags behind a peer
           description: >-
-            Changes take longer than unreachable_after_ms to arrive, because of the network or the
-            load. `presence status` has the remedy.
+            Changes take longer than unreachable_after_ms to arrive. Check the network and the load.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceDeltasRefused
@@ -161,9 +161,9 @@ groups:
           summary: >-
             {{ $labels.subject }} of zone {{ $labels.zone }} refuses other workers' messages
           description: >-
-            A peer has another secret, or sends what it may not write. `presence status` has the
-            remedy.
-          runbook: docs/monitoring.md#presence-status
+            A peer has another secret, or sends what it may not write. Look for DeltaRefused and
+            MessageRefused in the log.
+          runbook: docs/monitoring.md#events
 
       - alert: PresenceReplicasShareMachine
         expr: max by (zone, subject) (presence_trouble{kind="shared_machine"}) > 0
@@ -172,9 +172,8 @@ groups:
         annotations:
           summary: Replicas in zone {{ $labels.zone }} share machine {{ $labels.subject }}
           description: >-
-            A machine was lost, so the loss of this one would take all replicas of some shards.
-            `presence status` has the remedy.
-          runbook: docs/monitoring.md#presence-status
+            The loss of this machine would take all replicas of some shards. Start Ray on another.
+          runbook: docs/operating.md#a-machine-is-lost-or-cut-off
 
       - alert: PresenceTriggersStuck
         expr: max by (zone, subject) (presence_trouble{kind="triggers"}) > 0
@@ -183,8 +182,8 @@ groups:
         annotations:
           summary: Triggers of zone {{ $labels.zone }} are long due
           description: >-
-            The backend has not released the locks and seats of users who seem to be gone.
-            `presence status` says what the triggers wait for.
+            Triggers have been due for two minutes, so locks and seats stay taken. `presence status`
+            says what they wait for: mostly a silent server or your backend.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceWebhooksFailing
@@ -195,8 +194,9 @@ groups:
           summary: The webhooks of zone {{ $labels.zone }} are failing
           description: >-
             The receiver is down or refuses them, so the backend does not learn who has left.
-            `presence status` has the cause.
-          runbook: docs/monitoring.md#presence-status
+            `presence status` has its answer; a 401 usually means another key. This ends with the
+            next attempt that succeeds, which can be 5 minutes away.
+          runbook: docs/http-api.md#webhooks
 
   # Problems that show only from outside, or only over time.
   - name: presence-trends
@@ -230,7 +230,7 @@ groups:
           summary: >-
             {{ $labels.process }} of zone {{ $labels.zone }} keeps restarting
           description: >-
-            The process has started {{ $value }} times in 30 minutes. Its log has the cause.
+            The process has started at least three times in 30 minutes. Its log has the cause.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceProcessUnsteady
@@ -240,9 +240,9 @@ groups:
           summary: >-
             {{ $labels.seat }} of zone {{ $labels.zone }} keeps falling silent
           description: >-
-            The process stalls or loses contact again and again. Check the load, memory and network
-            of its machine.
-          runbook: docs/monitoring.md#alerts
+            The process has fallen silent at least three times in 15 minutes. Check the load, memory
+            and network of its machine.
+          runbook: docs/operating.md#a-link-or-a-machine-is-sick
 
       - alert: PresenceProcessBusy
         expr: max by (zone, process) (rate(presence_process_cpu_seconds_total[5m])) > 0.8
@@ -252,8 +252,8 @@ groups:
           summary: >-
             {{ $labels.process }} of zone {{ $labels.zone }} nearly fills its core
           description: >-
-            A process serves on one thread, so delays grow from here. Add capacity with `presence
-            scale`.
+            The process uses over 80 % of a core, and serves on one thread. Add capacity with
+            `presence scale`.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceGatewayNearlyFull
@@ -264,8 +264,8 @@ groups:
           summary: >-
             {{ $labels.seat }} of zone {{ $labels.zone }} is nearly full
           description: >-
-            The gateway cannot take the clients of another one that fails. Raise its limit on open
-            files, or add a gateway with `presence scale`.
+            The gateway has over 80 % of its connections, and cannot take the clients of one that
+            fails. Raise its limit on open files, or add a gateway with `presence scale`.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceChangesSlow

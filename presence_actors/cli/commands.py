@@ -88,4 +88,8 @@ def options(
         typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    """Online presence on Ray: track users, their devices and their rooms."""
+    """Online presence on Ray: track users, their devices and their rooms.
+
+    Commands exit with 1 after a failure, 2 for invalid usage, 141 for a closed pipe, and 130 after
+    Ctrl-C. `serve` and `demo` end that way, with 0.
+    """

@@ -6,6 +6,13 @@ no worker on this machine, and keeps them locked until their records have been h
 A file that is not read in full must not pass for an empty one, also at the next start. So a damaged
 file stays in the folder under another name. And each file has a *witness*, an empty file beside it,
 which shows when it has been deleted.
+
+Some damage leaves valid files, and goes unnoticed unless another replica makes up for it:
+
+* A file is replaced by an intact older one, or by that of another service.
+* The folder is emptied, or a file is deleted together with its witness.
+* After a crash, the `-wal` file is lost or cut short. That costs the last 2 s, like a power cut.
+* A value changes in the tables `shards` or `sessions`, which have no checksums.
 """
 
 import contextlib

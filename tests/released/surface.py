@@ -163,8 +163,8 @@ def _http():
         yield from (f"schema {name} = {value!r}" for value in schema.get("enum", ()))
 
 
-def _metrics():
-    """Read the labels from the series of a zone that has something to report for each metric."""
+def metric_families():
+    """Return the series of a zone that has something to report for each metric."""
     zone = Zone()
     zone.change(
         "a/w0",
@@ -193,7 +193,11 @@ def _metrics():
     ]
     unread = set(metrics.METRICS) - {one.name for one in readings}
     assert not unread, f"the zone above has no series of {unread}"
-    for family in metrics.families(readings):
+    return metrics.families(readings)
+
+
+def _metrics():
+    for family in metric_families():
         for sample in family.samples:
             labels = _arguments(named=[(label, False) for label in sample.labels])
             yield f"metric {sample.name} {family.type}{labels}"

@@ -1,8 +1,8 @@
 """Defines every metric, and reads them from surveys and a gateway's counters. Does no I/O.
 
 Machines and drivers only count. Their figures become readings when a gateway is scraped, or a node
-reports to Ray. Names and labels are released; `docs/monitoring.md` lists them. No label holds a
-user, a topic or a shard, so the number of series grows only with the processes.
+reports to Ray. Names and labels are released; the manual's table is made from `METRICS`. No label
+holds a user, a topic or a shard, so the number of series grows only with the processes.
 """
 
 from collections import Counter
@@ -34,7 +34,7 @@ PREFIX: Final = "presence_"
 METRICS: Final = {
     # The zone.
     "trouble": "1 for each problem that `presence status` reports, and 0 for each kind.",
-    "seat_up": "Whether the worker or gateway answered the scrape's question.",
+    "seat_up": "Whether the worker or gateway answered within 1 s. If not, it has no other series.",
     "clock_offset_seconds": "How far the seat's clock is ahead of the majority.",
     # Every process.
     "build_info": "The versions that the process runs.",
@@ -44,7 +44,8 @@ METRICS: Final = {
     # Every seat.
     "seat_ready": "Whether the worker is synced, or the gateway takes clients.",
     "ray_silence_seconds": "How long Ray's control service has not answered the seat.",
-    "queue_length": "Items that wait in the queue.",
+    "queue_length": "Items that wait in the queue: `client_frames`, `connects`, `http_requests`, "
+    "`socket_writes`, `unacknowledged_changes`, `webhooks` or `handover`.",
     "link_up": "Whether the peer link is open.",
     "link_round_trip_seconds": "Round-trip time of the peer link.",
     "link_queued_bytes": "Bytes that wait to be sent on the peer link.",
@@ -53,7 +54,7 @@ METRICS: Final = {
     "certificate_expiry_timestamp_seconds": "When the links' certificate expires, in Unix time.",
     # A gateway.
     "shards": "Shards of the zone.",
-    "users": "Users with a session at the gateway.",
+    "users": "Users with a session at the gateway. A user at two gateways counts at both.",
     "sessions": "Sessions at the gateway, including those in their grace period.",
     "sessions_in_grace": "Sessions that have lost their connection and may resume.",
     "connections": "Open WebSockets and event streams.",
@@ -62,19 +63,24 @@ METRICS: Final = {
     "draining": "Whether the gateway is draining or drained.",
     "connects_total": "Connections opened.",
     "heartbeats_total": "Heartbeats received.",
-    "changes_total": "Entries that the gateway's sessions have added, changed or ended.",
+    "changes_total": "Entries that the gateway's sessions have added, changed or ended. A session "
+    "has one for its user's status, and one in each room.",
     "deliveries_total": "Frames about rooms and users, counted once per subscriber.",
     "batch_wait_seconds": "Time from a client's frame until the gateway handles it; a sample.",
-    "change_delay_seconds": "Time from a change at its first replica to its frame for subscribers.",
+    "change_delay_seconds": "Time from a change at its first replica to its frame for subscribers, "
+    "by two clocks. Each frame counts once, and snapshots do not.",
     "zone_lag_seconds": "Age of the newest news from the other zone.",
-    "refusals_total": "Error frames and HTTP errors sent to clients.",
-    "limit_refusals_total": "Refusals by a limit of abuse.",
+    "refusals_total": "Error frames and HTTP errors sent to clients, by their code.",
+    "limit_refusals_total": "Refusals by a limit of abuse, or by a fixed one.",
     "slow_readers": "Clients that are paused, or get only counts or periodic snapshots.",
-    "slow_reader_steps_total": "Steps taken for clients that read too slowly.",
+    "slow_reader_steps_total": "Steps taken for clients that read too slowly: `paused`, then "
+    "`snapshot`, `counts`, `sparse` or `closed`. `whole` means that one has caught up, and "
+    "`overflowed` that it was closed at the hard limit.",
     # A worker.
     "replicas": "Replicas at the worker.",
     "replicas_ready": "Replicas at the worker that are synced.",
-    "replica_lag_seconds": "Age of the newest news from the peer, on the shard that lags most.",
+    "replica_lag_seconds": "Age of the newest news from the peer, on the shard that lags most. Up "
+    "to 250 ms is normal.",
     "replica_entries": "Live entries in the worker's replicas.",
     "replica_tombstones": "Tombstones in the worker's replicas.",
     "replica_records": "Users' records in the worker's replicas.",
@@ -82,8 +88,9 @@ METRICS: Final = {
     "storage_failing": "Whether the worker cannot save to its file.",
     "storage_size_bytes": "Size of the worker's file, with its log.",
     "storage_free_bytes": "Free space in the worker's data folder.",
-    "webhooks_total": "Webhooks that were delivered or abandoned, and attempts that failed.",
-    "triggers": "Triggers of the shards that the worker posts for: armed, due, or long due.",
+    "webhooks_total": "Webhooks that were `delivered` or `abandoned`, and attempts that `failed`.",
+    "triggers": "Triggers of the shards that the worker posts for. The states `armed`, `due` and "
+    "`stuck` each include the next.",
     "triggers_fired_total": "Webhooks of triggers that were accepted.",
 }
 

@@ -39,7 +39,16 @@ def cert(
     ] = Path("certs"),
     days: Annotated[int, typer.Option(min=1, max=3650, help="Days until they expire.")] = 365,
 ) -> None:
-    """Make or renew the certificates of zones, for up --link-tls. Makes a CA if there is none."""
+    """Make or renew the certificates of zones, for up --link-tls. Makes a CA if there is none.
+
+    With your own CA, put three files in PEM into a zone's folder. `tls.crt` has the certificate and
+    any intermediates, with exactly `ZONE.presence.internal` as an alternative DNS name, which need
+    not resolve. Any extended key usages must include `serverAuth` and `clientAuth`. `tls.key` is
+    private, and has no password. `ca.crt` has the roots of all zones; each can certify any zone.
+
+    `presence status` in the dialling zone shows why a handshake fails. A certificate is not
+    accepted if it has expired, or if its CA is missing from the other zone's `ca.crt`.
+    """
     from presence_actors.actors.local.secret_files import write_secret
     from presence_actors.links.authority import issue
     from presence_actors.links.certificates import CA_FILE, CERTIFICATE_FILE, KEY_FILE

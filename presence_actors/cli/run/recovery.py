@@ -32,7 +32,11 @@ def backup(
     address: Address = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write all records of a running service to a file: intents, last seen, blocks and more."""
+    """Write all records of a running service to a file: intents, last seen, blocks and more.
+
+    Users who are online are saved as last seen at this moment. If a backup is killed, the next one
+    into that folder removes what it has left.
+    """
     from presence_actors.actors.backup import require_replaceable, write_backup
     from presence_actors.core.shared.rules import FORGOTTEN, TRIGGER
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
@@ -81,7 +85,12 @@ def restore(
     address: Address = None,
     as_json: AsJson = False,
 ) -> None:
-    """Add the records of a backup to the service. Newer records stay, and none is removed."""
+    """Add the records of a backup to the service. Newer records stay, and none is removed.
+
+    The records spread to other zones. Those of forgotten users and expired ones count as void, and
+    a user whom the file has as forgotten is erased. Only with --data does an expired webhook record
+    return. --replace applies to intents and last-seen times, and not to rules or webhook records.
+    """
     from presence_actors.actors.backup import read_backup, restore
     from presence_actors.core.stored import Restored
 

@@ -72,7 +72,19 @@ def plan(  # noqa: PLR0913  # one for each option
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Estimate machines, processes, memory and network, and name the bottleneck."""
+    """Estimate machines, processes, memory and network, and name the bottleneck.
+
+    Says first if one process is enough. If one zone is not, tries several, and then separate
+    clusters. Exits with status 1 if nothing suffices.
+
+    The model assumes an even load of native JSON clients with about 30 bytes of meta. Give the
+    values of your peak, and plan a very large room separately. The headroom must cover the clients
+    of a lost machine, and what is not counted: TLS, token checks, TCP headers and buffers,
+    webhooks, HTTP requests, and records other than last seen.
+
+    To measure the costs of your own machine, run in a checkout while it is idle:
+    `python -m benchmarks.bench_plan --costs FILE`.
+    """
     from presence_actors.core import limits
     from presence_actors.lab.capacity.model import Hardware, Workload
     from presence_actors.lab.capacity.report import lines_of, report_on

@@ -56,9 +56,13 @@ class Zone:
     def launch(self) -> None:
         """Start Ray on every machine where it does not run."""
         for machine in self.servers:
-            self._install(machine)
-            role = "head" if machine is self.head else f"worker {self.head.address}"
-            machine.run(f"presence-actors/deploy/ray-node --background {role}")
+            self.launch_on(machine)
+
+    def launch_on(self, machine: Machine, *, labels: str = "") -> None:
+        self._install(machine)
+        role = "head" if machine is self.head else f"worker {self.head.address}"
+        ray_node = "presence-actors/deploy/ray-node"
+        machine.run(f"PRESENCE_RAY_LABELS={labels} {ray_node} --background {role}")
 
     def _install(self, machine: Machine) -> None:
         project = machine.disk / "presence-actors"

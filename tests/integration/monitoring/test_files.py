@@ -19,7 +19,7 @@ from tests.integration.monitoring.prometheus import (
 )
 from tests.project_files import ROOT
 
-PAGE = (ROOT / "docs" / "monitoring.md").read_text()
+PAGE = (ROOT / "docs/reference/monitoring.md").read_text()
 
 
 @pytest.mark.slow
@@ -46,7 +46,7 @@ def test_each_alert_has_a_cause_a_link_to_a_section_and_a_row_in_the_page() -> N
         assert anchor in [title.lower().replace(" ", "-").strip("`") for title in titles], rule[
             "alert"
         ]
-        row = rf"\| `{rule['alert']}` \| {rule['labels']['severity']} \| {rule.get('for', '')}"
+        row = rf"`{rule['alert']}`\S+ \| {rule['labels']['severity']} \| {rule.get('for', '')}"
         assert re.search(row, PAGE), rule["alert"]
 
 
@@ -54,7 +54,7 @@ def test_the_page_lists_all_and_only_the_metrics() -> None:
     cells = re.findall(
         r"(?m)^\| (`.*?) \|", PAGE.partition("\n## Metrics\n")[2].partition("\n## ")[0]
     )
-    assert sorted(re.findall(r"`(\w+)`", " ".join(cells))) == sorted(METRICS)
+    assert sorted(re.findall(rf"`{PREFIX}(\w+)`", " ".join(cells))) == sorted(METRICS)
 
 
 def test_rules_and_panels_use_only_metrics_that_exist() -> None:
