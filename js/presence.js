@@ -15,7 +15,7 @@ import { Handle } from "./lib/handle.js"
 import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts, textOf } from "./lib/requests.js"
-import { RETRY_MS_MAX, now, resendMs } from "./lib/time.js"
+import { now, resendMs } from "./lib/time.js"
 
 export { LoggedOut, PresenceError }
 
@@ -24,7 +24,9 @@ const SUBPROTOCOL = "presence.v1.json"
 const QUICK_MS = 1_000
 const JITTER_MS = 10_000
 const GREETING_MS = 5_000
+/** The limits of one attempt and of the backoff, unless the welcome has one for both. */
 const GREETING_MS_MAX = 20_000
+const BACKOFF_MS_MAX = 60_000
 const ANSWER_MS = 5_000
 /** The grace period that a page assumes if it is left before its first welcome. */
 const GRACE_MS = 15_000
@@ -109,7 +111,7 @@ class Emitter {
     return () => this.#listeners.delete(listener)
   }
 
-  _hasHandler(kind) {
+  _handles(kind) {
     return [...this.#listeners].some(([listenerKind]) => listenerKind === kind)
   }
 
@@ -440,7 +442,7 @@ class Room extends Emitter {
   #publishCount() {
     // Counting visits every entry, so do it only for a handler.
     const before = this.#publishedCount
-    const count = (this.#publishedCount = this._hasHandler("count") ? this.count : undefined)
+    const count = (this.#publishedCount = this._handles("count") ? this.count : undefined)
     if (count && !isSame(before, count)) this._fire("count", count)
   }
 
@@ -573,7 +575,8 @@ class Watch extends Emitter {
   }
 
   close() {
-    this.#client._unwatch(this)
+    this.#client._watches.delete(this)
+    this.#client._unsub([...this.users])
   }
 
   /** Stop showing a user that the gateway has refused. */
@@ -603,7 +606,7 @@ class Watch extends Emitter {
   }
 
   /** Keep the marks of a connection that is replaced, until each status is sent again. */
-  _keepMarks() {
+  _hold() {
     this.#received = new Map(this.statuses)
   }
 
@@ -619,7 +622,7 @@ class Watch extends Emitter {
   }
 
   /** Skip the statuses of earlier connections. Otherwise a quick reconnect would cause events. */
-  _publishDoubt() {
+  _doubt() {
     this._publish([...this.#received.values()].filter(({ as_of }) => !as_of))
   }
 }
@@ -851,11 +854,6 @@ class Client extends Emitter {
     return this.welcome.server_ms + instant - this.#since
   }
 
-  _unwatch(watch) {
-    this._watches.delete(watch)
-    this._unsub([...watch.users])
-  }
-
   /** Subscribe to those of the users that a watch still has, as standing state. */
   _subUsers(names, perFrame) {
     const users = names.filter((user) => this.#watchesOf(user).length)
@@ -1055,8 +1053,9 @@ class Client extends Emitter {
   #enterBackground(status) {
     // Otherwise the user would get no push during the grace period. The next hello undoes it.
     if (status === "away" && this.#session) this.#sayLast({ type: "set", status })
-    if (this.connected) this.#lingersUntil = Date.now() + this.#graceMs
-    this.#hangUp({ linger_ms: this.#session && (this.welcome?.grace_ms ?? GRACE_MS) }, "the app is in the background")
+    const linger_ms = this.welcome?.grace_ms ?? GRACE_MS
+    if (this.connected) this.#lingersUntil = Date.now() + linger_ms
+    this.#hangUp({ linger_ms: this.#session && linger_ms }, "the app is in the background")
     this.#tokens.stop()
     clearTimeout(this.#staleTimer)
     if (this.welcome) this.#publishStale()
@@ -1107,7 +1106,7 @@ class Client extends Emitter {
     if (this.#attempts % this.#urls.length === 0) this.#roundAt = now()
     // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
-    this.#greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
+    this.#greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, this.welcome?.backoff_ms ?? GREETING_MS_MAX)
     this.#open(this.#url)
     this.#awaitGateway()
   }
@@ -1162,7 +1161,7 @@ class Client extends Emitter {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
-          caps: ["doubt", "statuses", "confirmed", "own"],
+          caps: ["doubt", "statuses", "confirmed", "own", "prompt"],
           intent: this.#intentForHello(),
           activities: this.activities._forHello(),
         }
@@ -1236,7 +1235,7 @@ class Client extends Emitter {
       this.#attempts = Math.min(this.#attempts, this.#urls.length)
       this.#firstAt = now()
     }
-    const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
+    const named = this.#closeHint.gateways?.map(addressOf)[0]
     this.#closeHint = {}
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
     if (wasConnected && this.#urls.includes(named)) this.#url = named
@@ -1330,7 +1329,7 @@ class Client extends Emitter {
     if (rounds < 1) return quick
     if (rounds % 1) return 0
     // Rounds begin at most this far apart. A restarted cluster waits that long for its clients.
-    const period = Math.min(JITTER_MS + 2 * (this.#roundAt - this.#firstAt), RETRY_MS_MAX)
+    const period = Math.min(JITTER_MS + 2 * (this.#roundAt - this.#firstAt), this.welcome?.backoff_ms ?? BACKOFF_MS_MAX)
     return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now()))
   }
 
@@ -1427,6 +1426,8 @@ class Client extends Emitter {
         break
       case "pong":
         // Background pages run chained timers only once a minute, which is too late for a lease.
+        // If this timer is late too, the gateway prompts for the ping: frames are not throttled.
+        if (frame.prompt) this.#requests.send({ type: "ping" })
         this.#beat()
         break
       case "view":
@@ -1447,12 +1448,12 @@ class Client extends Emitter {
       case "doubt":
         this.#doubt = frame.as_of
         for (const watch of this._watches) watch._mark()
-        for (const watch of this._watches) watch._publishDoubt()
+        for (const watch of this._watches) watch._doubt()
         break
       case "goaway":
         this.#closeHint = { jitter_ms: 0, ...frame }
         // Keep the others: the named ones may be stopping too, and never return.
-        if (frame.gateways) this.#learn([...this.#urls, ...frame.gateways])
+        this.#learn([...this.#urls, ...(frame.gateways ?? [])])
     }
   }
 
@@ -1481,7 +1482,7 @@ class Client extends Emitter {
     this.#attempt = null
     this.#disconnect()
     for (const room of this.#observed.values()) room._unsync()
-    for (const watch of this._watches) watch._keepMarks()
+    for (const watch of this._watches) watch._hold()
     this.#doubt = this.#staleSince = undefined
     this.welcome = welcome
     this.#session = welcome.session

@@ -20,7 +20,7 @@ test("hello names the token, and the room is joined and watched after the welcom
   assert.equal(peer.socket.protocol, "presence.v1.json")
   assert.deepEqual(await peer.open(), {
     type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
-    caps: ["doubt", "statuses", "confirmed", "own"],
+    caps: ["doubt", "statuses", "confirmed", "own", "prompt"],
   })
   await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)
@@ -600,6 +600,36 @@ test("full jitter: within a second at first, then twice as much each time, at mo
   await lucky.stand()
   await lucky.lose()
   assert.equal(lucky.links.at(-1).retryMs, 0)
+})
+
+test("attempts follow the backoff of the last welcome, whether they are refused or unanswered", async () => {
+  for (const isSilent of [false, true]) {
+    const peer = new Peer("ws://one", { random: () => 0.999 })
+    const longestGapMs = async (backoff_ms) => {
+      await peer.stand({ backoff_ms })
+      await peer.lose()
+      const gaps = []
+      while (gaps.length < 10) {
+        if (gaps.length && !isSilent) await peer.lose()
+        const [count, began] = [peer.sockets.length, Date.now()]
+        while (peer.sockets.length === count && Date.now() < began + 90_000) mock.timers.tick(100)
+        gaps.push(Date.now() - began)
+      }
+      return Math.max(...gaps)
+    }
+    const gap = await longestGapMs(5_000)
+    assert.ok(gap > 4_000 && gap <= (isSilent ? 6_000 : 5_000), `${gap}`)
+    assert.ok((await longestGapMs(undefined)) > 50_000)
+  }
+})
+
+test("a prompt is answered without any timer, and an ordinary pong is not", async () => {
+  const peer = new Peer()
+  await peer.stand()
+  await peer.tell({ type: "pong", t: null, server_ms: 1 })
+  assert.deepEqual(peer.said(), [])
+  await peer.tell({ type: "pong", t: null, server_ms: 1, prompt: true })
+  assert.deepEqual(peer.said(), [{ type: "ping" }])
 })
 
 test("the next gateway is tried after a loss, and those that the welcome names", async () => {

@@ -26,6 +26,7 @@ __all__ = [
     "MESSAGES_CAP",
     "OTHER_USER",
     "OWN_CAP",
+    "PROMPT_CAP",
     "STATUSES_CAP",
     "TYPING",
     "Activity",
@@ -80,6 +81,8 @@ DOUBT_CAP: Final = "doubt"
 CONFIRMED_CAP: Final = "confirmed"
 #: In `Hello.caps`: the client takes `Statuses`.
 STATUSES_CAP: Final = "statuses"
+#: In `Hello.caps`: the client's timers may be late, and it answers `Pong.prompt` with a ping.
+PROMPT_CAP: Final = "prompt"
 #: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
 MESSAGES_CAP: Final = "messages"
 #: In both: the gateway sends `OwnIntent`, and takes `Amend`.
@@ -467,6 +470,8 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome", kw_only=True, omit_def
     caps: list[str] = []
     #: The time until the token expires; None if it never does.
     token_ms: int | None = None
+    #: The longest time between two rounds of attempts, and for one attempt. None leaves it open.
+    backoff_ms: int | None = None
 
 
 class Ok(msgspec.Struct, frozen=True, tag="ok", kw_only=True, omit_defaults=True):
@@ -615,10 +620,11 @@ class MessageFrame(msgspec.Struct, frozen=True, tag="message", kw_only=True, omi
 
 
 class Pong(msgspec.Struct, frozen=True, tag="pong", kw_only=True, omit_defaults=True):
-    """The answer to a ping."""
+    """The answer to a ping or, with `prompt`, the request for one that is overdue."""
 
     t: int | float | None
     server_ms: WallMs
+    prompt: bool = False
 
 
 class Goaway(msgspec.Struct, frozen=True, tag="goaway", kw_only=True, omit_defaults=True):

@@ -119,6 +119,19 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
 }
 
 NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
+    "welcome-quick": Welcome(
+        session=SessionId("f2c1a9d07b6e4f53"),
+        user=UserId("alice"),
+        resume=0,
+        since=WallMs(1_764_000_000_000),
+        heartbeat_ms=3_000,
+        lease_ms=8_000,
+        grace_ms=8_000,
+        grace_gateway_ms=16_000,
+        server_ms=WallMs(1_764_000_000_004),
+        gateway="a/g0",
+        backoff_ms=5_000,
+    ),
     "welcome": Welcome(
         session=SessionId("f2c1a9d07b6e4f53"),
         user=UserId("alice"),
@@ -226,6 +239,7 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     ),
     "message-unnamed": MessageFrame(topic="room:lobby", event="deployed", payload="v2"),
     "pong": Pong(t=1_764_000_060_000, server_ms=WallMs(1_764_000_060_007)),
+    "pong-prompt": Pong(t=None, server_ms=WallMs(1_764_000_060_007), prompt=True),
     "goaway": Goaway(
         reason="restart",
         in_ms=500,

@@ -81,6 +81,8 @@ class ReconnectPolicy:
         #: Why gateways have refused tokens since the last established connection.
         self.refusals: list[str] = []
         self.grace_ms = knobs.grace_connection_ms
+        #: The last welcome's limit on the backoff, and on one attempt. Servers wait no longer.
+        self._backoff_ms: int | None = None
         #: How long the current attempt may take until the welcome.
         self.greeting_ms = 0
         #: What the gateway sent before it closes. `note_lost` clears both, a welcome the error.
@@ -104,6 +106,11 @@ class ReconnectPolicy:
         """Go on to the next gateway."""
         urls = self.urls
         self.url = urls[(urls.index(self.url) + 1) % len(urls)]
+
+    def follow(self, welcome: Welcome) -> None:
+        """Take over a gateway's times, and the gateways that it names."""
+        self.grace_ms, self._backoff_ms = welcome.grace_ms, welcome.backoff_ms
+        self.learn(welcome.gateways)
 
     def note_connected(self, url: str) -> None:
         """Record an established connection to this gateway, and reset the backoff."""
@@ -144,7 +151,8 @@ class ReconnectPolicy:
             self._first_at, self._round_at = self._first_at if rounds else now, now
         self.attempts += 1
         greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
-        self.greeting_ms = min(greeting_ms << min(rounds, 10), _GREETING_MS_LIMIT)
+        limit_ms = self._backoff_ms or _GREETING_MS_LIMIT
+        self.greeting_ms = min(greeting_ms << min(rounds, 10), limit_ms)
 
     def note_lost(self, now: Instant, *, drained: bool) -> int:
         """Move on after a lost connection or a failed attempt, and return the wait in ms."""
@@ -185,7 +193,8 @@ class ReconnectPolicy:
         else:
             # Rounds begin at most this far apart, which `Knobs.returns_ms` relies on.
             period_ms = self._knobs.reconnect_jitter_ms + 2 * (self._round_at - self._first_at)
-            left_ms = min(period_ms, self._knobs.reconnect_ms_max) - (now - self._round_at)
+            period_ms = min(period_ms, self._knobs.reconnect_ms_max, self._backoff_ms or period_ms)
+            left_ms = period_ms - (now - self._round_at)
             bound_ms = min(quick_ms << min(rounds, 30), left_ms)
         return min_ms + int(self._rng.random() * max(bound_ms, quick_ms))
 

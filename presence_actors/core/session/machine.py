@@ -680,9 +680,8 @@ class SessionMachine:
         resumed = self._handshake.note_welcome(welcome, self._gateways.url)
         self._heartbeat.heartbeat_ms = welcome.heartbeat_ms
         self._heartbeat.lease_ms = welcome.lease_ms
-        self._gateways.grace_ms = welcome.grace_ms
         self._clock.note(welcome.server_ms, now.instant)
-        self._gateways.learn(welcome.gateways)
+        self._gateways.follow(welcome)
         self._gateways.note_connected(self._handshake.url)
         self._heartbeat.note_sent(now.instant)
         restated = self._permits.restate(now.instant)

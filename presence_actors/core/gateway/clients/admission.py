@@ -45,6 +45,7 @@ from presence_actors.core.vocabulary import (
     MESSAGES_CAP,
     OTHER_USER,
     OWN_CAP,
+    PROMPT_CAP,
     STATUSES_CAP,
     CloseCode,
     ErrorCode,
@@ -134,6 +135,8 @@ class Admission:
         connection.takes_own = OWN_CAP in hello.caps
         if CONFIRMED_CAP in hello.caps:
             gateway.subscriptions.confirming.add(connection.id)
+        if PROMPT_CAP in hello.caps:
+            self._connections.heartbeats.begin_prompts(connection.id)
         if DOUBT_CAP in hello.caps:
             self._connections.doubts.note_capable(connection.id)
         self._connections.close_kicked(session.topic)
@@ -200,6 +203,7 @@ class Admission:
             gateways=list(gateway.urls.values()),
             caps=[MESSAGES_CAP, OWN_CAP],
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
+            backoff_ms=knobs.told_backoff_ms,
         )
         gateway.send(connection_id, welcome)
 

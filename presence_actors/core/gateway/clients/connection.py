@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import filterfalse
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from crdt import VersionVector
 from presence_actors.core.gateway.access.credentials import Credentials
@@ -12,7 +12,7 @@ from presence_actors.core.gateway.sessions.session import SessionKey
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
+from presence_actors.core.limits import DUE_AT_ONCE, REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
@@ -29,6 +29,9 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = ["Connection", "Heartbeats", "Subscription"]
+
+#: A browser may run the timers of a hidden page only this often.
+_THROTTLED_MS: Final = 60_000
 
 
 class Subscription(NamedTuple):
@@ -195,6 +198,9 @@ class Heartbeats:
     singly. `Connections.close_expired` closes silent connections. A session without a socket sends
     its heartbeats as HTTP commands, which `core.gateway.http.commands` handles.
 
+    A hidden page gets its frames at once, however late its timers are. So under a short lease, a
+    client with `PROMPT_CAP` is *prompted* for a heartbeat that is overdue.
+
     How leases are stored and batched is free to change. A heartbeat must only move a deadline
     further away, because `GatewayMachine.handle` does not look for new deadlines after one.
     """
@@ -203,6 +209,11 @@ class Heartbeats:
         self._context = context
         self._lease_ms = context.knobs.client_lease_ms
         self.leases: LeaseTable[ConnectionId] = LeaseTable(timer)
+        #: When to look whether each client needs a prompt. Heartbeats do not touch this table, and
+        #: a closed connection leaves it at the next look.
+        self._prompts: LeaseTable[ConnectionId] = LeaseTable(timer)
+        #: What is left of a lease at the prompt. A punctual heartbeat has come well before.
+        self._answer_ms = (self._lease_ms - context.knobs.heartbeat_ms) * 2 // 3
         #: Heartbeats received so far, for metrics.
         self.count = 0
 
@@ -220,6 +231,23 @@ class Heartbeats:
         """Return when a connection last renewed its lease, which may have expired just now."""
         expiry = self.leases.expiry_of(connection.id) or self._context.now.instant
         return Instant(expiry - (connection.lease_ms or 0))
+
+    def begin_prompts(self, connection_id: ConnectionId) -> None:
+        """Prompt this client from now on, unless its lease outlasts a throttled timer."""
+        if self._lease_ms < _THROTTLED_MS:
+            self._prompts.renew(connection_id, self._context.now.instant)
+
+    def send_prompts(self) -> None:
+        """Prompt up to `DUE_AT_ONCE` clients whose heartbeat is overdue."""
+        now = self._context.now
+        for connection_id in self._prompts.take_expired(now.instant, at_most=DUE_AT_ONCE):
+            expiry = self.leases.expiry_of(connection_id)
+            if expiry is None:
+                continue
+            if expiry - self._answer_ms <= now.instant:
+                self._context.send(connection_id, Pong(t=None, server_ms=now.wall, prompt=True))
+                expiry = Instant(now.instant + self._lease_ms)  # The least after an answer.
+            self._prompts.renew(connection_id, Instant(expiry - self._answer_ms))
 
     def on_batch(self, connections: list[ConnectionId]) -> None:
         """Renew leases for heartbeats that need no answer.

@@ -191,6 +191,7 @@ class Connections:
 
     def close_expired(self, *, since_ms: int = 0) -> None:
         """Close up to `DUE_AT_ONCE` connections whose lease, or token, expired this long ago."""
+        self.heartbeats.send_prompts()
         now = self._gateway.after(-since_ms)
         for connection_id in self.heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from random import Random
 
 import msgspec
@@ -772,3 +773,24 @@ def test_stale_events_of_an_old_connection_change_nothing() -> None:
     assert client.happens(ConnectFailed("ws://a", "refused")) == []
     assert client.happens(ConnectionOpened("ws://a")) == []
     assert client.machine.deadline() == deadline
+
+
+@pytest.mark.parametrize("is_silent", [False, True], ids=["refused", "unanswered"])
+def test_attempts_follow_the_backoff_of_the_last_welcome(is_silent: bool) -> None:
+    client = Harness("ws://a", random=0.999)
+
+    def longest_gap_ms(backoff: int | None) -> int:
+        client.receives(msgspec.structs.replace(welcome(client.dials().resume), backoff_ms=backoff))
+        client.happens(ConnectionLost(1006, ""))
+        began: list[int] = []
+        for _ in range(10):
+            assert client.waits() == [OpenConnection("ws://a")]
+            began.append(client.at)
+            if is_silent:
+                client.waits()
+            else:
+                client.happens(ConnectFailed("ws://a", "refused"))
+        return max(later - earlier for earlier, later in pairwise(began))
+
+    assert 4_000 < longest_gap_ms(5_000) <= 5_000 + 1_000 * is_silent
+    assert longest_gap_ms(None) > 50_000
