@@ -11,6 +11,8 @@ export interface ServerOptions {
   webhookKey?: string
   /** The origins of pages that may connect. */
   origins?: string[]
+  /** A preset of all times, which `knobs` overrides. */
+  times?: "default" | "quick"
   /** Shorter times, such as `{ grace_connection: "200ms" }`. */
   knobs?: { [name: string]: string | number }
   /** Further flags of `presence serve`, such as `["--closed"]`. */

@@ -31,6 +31,7 @@ __all__ = [
     "LogFormat",
     "LogLevel",
     "SocketLibrary",
+    "Times",
     "knob_spellings",
     "load_knobs",
     "load_limits",
@@ -161,7 +162,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     reconnect_ms_max: int = 60_000
     #: If shorter than the default, `welcome` tells clients to pause no longer between attempts, and
     #: servers rely on that. Clients of release 0.3.0 or earlier ignore it.
-    client_backoff_ms: int = _CLIENT_BACKOFF_MS_MAX
+    client_backoff_ms: int = 60_000
 
     @classmethod
     def quick(cls, **overrides: int) -> Knobs:
@@ -172,6 +173,11 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         """
         least_ms = _SILENCES_PER_LEASE * overrides.get("unreachable_after_ms", 0)
         return cls(**_QUICK | {"lease_ms": max(_QUICK["lease_ms"], least_ms)} | overrides)
+
+    def changes_from(self, other: Knobs) -> dict[str, int]:
+        """Return the settings in which these differ from others."""
+        own = msgspec.structs.asdict(self)
+        return {name: value for name, value in own.items() if value != getattr(other, name)}
 
     def __post_init__(self) -> None:
         """Derive two settings, also in a copy of the defaults that leaves them no room."""
@@ -365,6 +371,21 @@ class AbuseLimits(msgspec.Struct, frozen=True, kw_only=True):
         return self
 
 
+class Times(StrEnum):
+    """A preset of `Knobs`."""
+
+    DEFAULT = "default"
+    QUICK = "quick"
+
+    def knobs(self, **overrides: int) -> Knobs:
+        """Return the preset, with these settings changed."""
+        return Knobs.quick(**overrides) if self is Times.QUICK else Knobs(**overrides)
+
+
+#: The default of `ClusterConfig.knobs`, which `__post_init__` tells from equal given settings.
+_KNOBS_OF_TIMES: Final = Knobs()
+
+
 class SocketLibrary(StrEnum):
     """The library that serves a gateway's WebSockets. aiohttp serves HTTP in either case."""
 
@@ -495,15 +516,23 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_level: LogLevel = LogLevel.INFO
     #: The size of the zone's log files on each machine, together.
     log_megabytes: int = 50
-    knobs: Knobs = Knobs()
+    #: The preset that `knobs` is unless it is given, and to which an unset setting returns.
+    times: Times = Times.DEFAULT
+    knobs: Knobs = _KNOBS_OF_TIMES
     limits: AbuseLimits = AbuseLimits()
 
     def __post_init__(self) -> None:
-        """Derive the counts that were not given.
+        """Derive the counts and the settings that were not given.
 
         Raises:
-            ConfigError: `nodes` is given together with one of `workers` and `gateways`.
+            ConfigError: `nodes` is given together with one of `workers` and `gateways`, or `times`
+                is unknown.
         """
+        if self.times not in list(Times):
+            raise ConfigError("times", self.times, f"must be one of {', '.join(Times)}")
+        msgspec.structs.force_setattr(self, "times", Times(self.times))
+        if self.knobs is _KNOBS_OF_TIMES:
+            msgspec.structs.force_setattr(self, "knobs", self.times.knobs())
         given = [count for count in (self.workers, self.gateways) if count is not _DERIVED]
         if not given:
             nodes = _COUNT_DEFAULT if self.nodes is _DERIVED else self.nodes

@@ -30,7 +30,7 @@ from presence_actors.actors.one_process import OneProcessZone
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.backend import Backend, Trigger
 from presence_actors.client import Status, blocking
-from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.config import NO_DATA, ClusterConfig, Knobs, Times
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import ShardId, UserId
@@ -68,7 +68,8 @@ class Server:
         allowed_origins: Web origins that may connect, in addition to the server's own.
         open_shards: Whether to start even if a file in `data` is damaged or missing. Its invisible
             users then show, and its blocks and revocations are gone.
-        options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`.
+        options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`. With
+            `times="quick"`, those of `knobs` that differ from their defaults override the preset.
     """
 
     def __init__(
@@ -88,6 +89,9 @@ class Server:
         folder = None if data in (None, NO_DATA) else str(Path(data).expanduser().absolute())
         options = {"metrics_port": 0, **options, "faults": True}
         self._config = ClusterConfig(nodes=nodes, port=port, data=folder or NO_DATA, **options)
+        if self._config.times is not Times.DEFAULT:
+            knobs = self._config.times.knobs(**self._config.knobs.changes_from(Knobs()))
+            self._config = msgspec.structs.replace(self._config, knobs=knobs)
         #: The secrets, for the backend of the app under test.
         self.token_key = None if token_key is None else _key(token_key)
         self.webhook_key = _key(webhook_key)

@@ -33,7 +33,7 @@ const LOG_CHARACTERS_MAX = 4_000
 /** @type {typeof Api.startServer} */
 export const startServer = async (options = {}) => {
   const { key = randomBytes(32).toString("hex"), webhookKey = `whsec_${randomBytes(32).toString("base64")}` } = options
-  const { command = ["presence"] } = optionsOf(options, ["nodes", "key", "webhook", "webhookKey", "origins", "knobs", "flags", "command"])
+  const { command = ["presence"] } = optionsOf(options, ["nodes", "key", "webhook", "webhookKey", "origins", "times", "knobs", "flags", "command"])
   const keys = { key: key ?? undefined, webhookKey }
   // The server takes keys only from files, and has read them when it is ready.
   const folder = await mkdtemp(join(tmpdir(), "presence-keys-"))
@@ -57,10 +57,11 @@ export const startServer = async (options = {}) => {
 }
 
 /** @param {Api.ServerOptions} options */
-const flagsOf = ({ nodes = 1, webhook, origins = [], knobs = {}, flags = [] }) => [
+const flagsOf = ({ nodes = 1, webhook, origins = [], times, knobs = {}, flags = [] }) => [
   ...`--port=0 --json --stdin --log-level=error --nodes=${nodes}`.split(" "),
   ...(webhook ? [`--webhook=${webhook}`] : []),
   ...listOf(origins, "origins").map((origin) => `--origin=${origin}`),
+  ...(times ? [`--times=${times}`] : []),
   ...Object.entries(knobs).map(([name, value]) => `--knob=${name}=${value}`),
   ...listOf(flags, "flags"),
 ]

@@ -182,6 +182,10 @@ test("a server that cannot start, or cannot obey, says why", async () => {
   await assert.rejects(server.cut(7), { name: "UsageError", message: /7/ })
 })
 
+test("the preset of times goes to the server, which names the known ones", { skip: process.env.PRESENCE_IS_OLDER }, async () => {
+  await assert.rejects(startServer({ command, times: "fast" }), /--times.*default.*quick/s)
+})
+
 test("the server ends when its test run is killed", async () => {
   const source = `
     import { startServer } from "presence-actors/server/testing"

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from presence_actors.cli.quantities import parse_choice, parse_switch
-from presence_actors.config import NO_DATA, LogFormat, LogLevel, SocketLibrary
+from presence_actors.config import NO_DATA, LogFormat, LogLevel, SocketLibrary, Times
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.operator_files import exposure, plain_key, public_form
 
@@ -280,6 +280,12 @@ OPTIONS: Final = (
         DATA,
         "Folder for intents and last-seen times, on each machine; `none` for memory only. "
         "Default: in the state folder.",
+    ),
+    Option(
+        "times",
+        choice(Times),
+        "Preset of the timing settings; quick reports a silent device within 20 s. "
+        "Also $PRESENCE_TIMES. --knob overrides it.",
     ),
     Option("faults", SWITCH, "Allow `presence fault`."),
     Option(

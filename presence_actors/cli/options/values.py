@@ -15,12 +15,13 @@ from urllib.parse import urlsplit
 import msgspec
 
 from presence_actors.cli.options.table import ADDRESS, BY_NAME, OPTIONS, Option
-from presence_actors.cli.quantities import unit_warning
+from presence_actors.cli.quantities import parse_choice, unit_warning
 from presence_actors.config import (
     AbuseLimits,
     ClusterConfig,
     IdentityProvider,
     Knobs,
+    Times,
     check_zone,
     parse_knob,
     parse_limits,
@@ -36,6 +37,7 @@ LIMIT: Final = "limit."
 #: The options of which any one ends development mode.
 TOKEN_KEYS: Final = ("jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file")
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
+_TIMES_VARIABLE: Final = "PRESENCE_TIMES"
 _APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
 _STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
@@ -80,12 +82,14 @@ def limit_values(texts: Iterable[str]) -> Values:
 
 
 def environment_values(environment: Mapping[str, str], *, overridden: Values) -> Values:
-    """Read the settings in `PRESENCE_KNOB_*`, except those in `overridden`.
+    """Read `PRESENCE_TIMES` and the settings in `PRESENCE_KNOB_*`, except those in `overridden`.
 
     Raises:
-        ConfigError: A setting is unknown, or its value is not a duration.
+        ConfigError: The preset or a setting is unknown, or a value is not a duration.
     """
     values: Values = {}
+    if (times := environment.get(_TIMES_VARIABLE)) and "times" not in overridden:
+        values["times"] = Value(parse_choice(Times, _TIMES_VARIABLE, times))
     for variable, text in sorted(environment.items()):
         if variable.startswith(_KNOB_PREFIX):
             key = KNOB + parse_knob(variable, "1", prefix=_KNOB_PREFIX)[0]
@@ -115,6 +119,11 @@ def values_of(settings: "Settings") -> Values:
     for prefix, group in ((KNOB, config.knobs), (LIMIT, config.limits)):
         values |= {prefix + name: Value(getattr(group, name)) for name in group.__struct_fields__}
     return values
+
+
+def _with_times(config: ClusterConfig, times: Times) -> Knobs:
+    """Return a cluster's settings under another preset. Those that overrode the old one stay."""
+    return times.knobs(**config.knobs.changes_from(config.times.knobs()))
 
 
 def overlaid(lower: Values, upper: Values) -> Values:
@@ -190,7 +199,12 @@ class GivenOptions:
                 if option.field in defaults
             },
         )
-        kept = {key: value for key, value in values_of(running).items() if key not in dropped}
+        present = values_of(running)
+        if "times" in {*self.values, *dropped}:
+            times = self.values.get("times", Value(Times.DEFAULT)).value
+            knobs = msgspec.structs.asdict(_with_times(running.config, times))
+            present |= {KNOB + name: Value(value) for name, value in knobs.items()}
+        kept = {key: value for key, value in present.items() if key not in dropped}
         if KNOB + "unreachable_ms_max" in {*self.values, *dropped} and _has_derived_lease(running):
             kept.pop(KNOB + "lease_ms", None)
         return self._applied(kept, base)
@@ -310,7 +324,7 @@ def _config_of(values: Mapping[str, Any]) -> ClusterConfig:
     return ClusterConfig(
         **fields("config"),
         idp=IdentityProvider(**required | provider) if provider else None,
-        knobs=Knobs(**group(KNOB)),
+        knobs=values.get("times", Times.DEFAULT).knobs(**group(KNOB)),
         limits=AbuseLimits(**group(LIMIT)),
     )
 
@@ -375,7 +389,7 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
         flags = " ".join(f"--{name} {getattr(config, name)}" for name in sizes)
         remedy = f"apply that with: {command_for(config.zone, f'scale {flags}')}"
     else:
-        words = ["restart", "--rolling", *_flags(found, requested, given)]
+        words = ["restart", "--rolling", *_flags(found, running, requested, given)]
         remedy = f"apply that with: {command_for(config.zone, shlex.join(words))}"
     raise UsageError(
         f"cluster {config.zone} is already running, and this would change "
@@ -384,12 +398,17 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
     )
 
 
-def _flags(found: list[Difference], requested: "Settings", given: GivenOptions) -> Iterator[str]:
+def _flags(
+    found: list[Difference], running: "Settings", requested: "Settings", given: GivenOptions
+) -> Iterator[str]:
     """Yield the arguments of `presence restart` that remove the differences."""
+    # Another preset changes most settings by itself.
+    left = requested.config.knobs.changes_from(_with_times(running.config, requested.config.times))
+    keys = [key for key, _ in found if not key.startswith(KNOB)] + [KNOB + name for name in left]
     if given.file is not None:
         yield from ("--config", str(given.file))
     values = values_of(requested)
-    for key, _ in found:
+    for key in keys:
         name = key.rpartition(".")[2]
         if key == _RELEASE or (key in given.values and given.values[key].where):
             continue

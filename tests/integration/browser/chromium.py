@@ -55,10 +55,12 @@ class Chromium:
     Args:
         program: The path of the browser.
         folder: An empty folder for its profile.
+        flags: Further flags of the browser.
     """
 
-    def __init__(self, program: str, folder: Path) -> None:
+    def __init__(self, program: str, folder: Path, *flags: str) -> None:
         self._program = program
+        self._flags = flags
         self._folder = folder
         self._ids = itertools.count(1)
         self._answers: dict[int, asyncio.Future[dict[str, Any]]] = {}
@@ -71,6 +73,7 @@ class Chromium:
         process = await asyncio.create_subprocess_exec(
             self._program,
             *_FLAGS,
+            *self._flags,
             f"--user-data-dir={self._folder}",
             "about:blank",
             stdout=asyncio.subprocess.DEVNULL,

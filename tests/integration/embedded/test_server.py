@@ -194,3 +194,10 @@ def test_a_cancelled_start_leaves_nothing(leaves_nothing):
 
     with pytest.raises(TimeoutError):
         asyncio.run(story())
+
+
+def test_settings_override_the_preset_of_times():
+    with Server(times="quick", knobs=Knobs(grace_connection_ms=200)) as server:
+        assert server._config.knobs == Knobs.quick(grace_connection_ms=200)
+        server.connect("bob").open()
+        assert server.wait_for("bob", "online").certain
