@@ -10,6 +10,7 @@ In one tick, a process sends each other process at most one frame (`wire.peer`),
   the answer that cannot wait for one of them.
 * `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
 * `Loan` passes revocations between two gateways, through any worker.
+* `Detour` takes a frame round a broken link, through a third worker.
 * Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
   `HandoverAck` asks for the next.
 * Workers of different zones: `ZoneReport` lists the workers of a zone.
@@ -51,6 +52,7 @@ __all__ = [
     "Body",
     "Broadcasts",
     "Changed",
+    "Detour",
     "ErasureReport",
     "GatewayReport",
     "GossipAck",
@@ -449,6 +451,19 @@ class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     rows: list[Row] = []
 
 
+class Detour(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """A frame on its way through a third worker (`core.shared.detours`).
+
+    Without messages, it asks for frames by the way that it has come. Sent directly, it is a probe.
+    """
+
+    sender: NodeId
+    to: NodeName
+    #: On the sender's monotonic clock.
+    sent: _Instant
+    messages: list[PeerMessage] = []
+
+
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """Opens an attachment and announces all rows that the gateway holds in this shard.
 
@@ -644,6 +659,7 @@ PeerMessage = (
     | Beat
     | BeatAck
     | Loan
+    | Detour
     | Segment
     | Body
     | Broadcasts

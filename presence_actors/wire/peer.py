@@ -25,7 +25,7 @@ from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
-from presence_actors.core.messages import Loan, PeerMessage, Segment
+from presence_actors.core.messages import Detour, Loan, PeerMessage, Segment
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
 from presence_actors.errors import RemoteProtocolError, VersionRefused
@@ -56,14 +56,14 @@ __all__ = [
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 14
+VERSION: Final = 15
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(11, VERSION + 1)
 #: The first version that reads inquiries, and the first that follows other zones' layouts.
 INQUIRIES_SINCE: Final = 12
 LAYOUTS_SINCE: Final = 12
 #: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
-INTRODUCED: Final[dict[type, int]] = {Loan: 14}
+INTRODUCED: Final[dict[type, int]] = {Loan: 14, Detour: 15}
 
 
 def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:
@@ -108,6 +108,8 @@ def _check_rows(messages: Iterable[PeerMessage]) -> None:
     for message in messages:
         if isinstance(message, Segment):
             _check_rows(message.bodies)
+        elif isinstance(message, Detour):
+            _check_rows(message.messages)
         for field in _ROW_LISTS.get(type(message), ()):
             for row in getattr(message, field):
                 if (row.stamp | row.epoch) >> 64 or row.status >> 8:

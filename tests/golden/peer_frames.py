@@ -13,6 +13,7 @@ from presence_actors.core.messages import (
     BeatAck,
     Broadcasts,
     Changed,
+    Detour,
     GatewayReport,
     GossipAck,
     GossipDelta,
@@ -322,6 +323,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
         ),
     ],
     "loan": [Loan(GATEWAY, name_of(GATEWAY), SHARD, ALICE.key, is_answer=True, rows=[ALICE])],
+    "detour": [Detour(GATEWAY, name_of(WORKER), 5, [Handover(SHARD, 4, [ALICE])])],
     "timing": [BeatAck(WORKER, [], timing=Timing(1, 2, 3, 4), is_removed=True, is_unsteady=True)],
     "refusals": [BeatAck(WORKER, [], refusals={GATEWAY: Refusal(7, is_final=True)})],
     "several": [

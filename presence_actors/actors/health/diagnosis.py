@@ -1,7 +1,7 @@
 """Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O.
 
 Each trouble is one sentence with its cause and its remedy. Causes come before their consequences,
-and a consequence that adds nothing is left out. docs/monitoring.md lists the rules.
+and a consequence that adds nothing is left out. docs/reference/monitoring.md lists the rules.
 """
 
 import datetime as dt
@@ -409,7 +409,7 @@ class _Rules:
 
     def refusals(self) -> Iterator[Trouble]:
         for name, view in self._gateways.items():
-            is_open = view.draining is None and view.unready != "lapsed"
+            is_open = view.draining is None and view.unready not in ("lapsed", "unsteady")
             if is_open and (signals := self._signals.get(name)) is not None:
                 for cause in self._refusals_at(signals):
                     yield Trouble(TroubleKind.REFUSING, _long(name), f"{_long(name)} {cause}")
@@ -469,8 +469,8 @@ class _Rules:
         machine = self._machine_of(name)
         if view.unready == "unsteady":
             return (
-                "it keeps stalling, losing contact or restarting, and is ready again once that "
-                f"ends; check the load, memory and network of {machine}, and see: "
+                "it keeps stalling, losing contact or restarting, and is ready a minute after "
+                f"that ends; check the load, memory and network of {machine}, and see: "
                 + self._command(f"logs --process {self._survey.process_of(name)}")
             )
         if view.unready == "lapsed":

@@ -65,6 +65,7 @@ from presence_actors.core.messages import (
     Beat,
     BeatAck,
     Broadcasts,
+    Detour,
     GossipAck,
     GossipDelta,
     GossipPromise,
@@ -86,6 +87,7 @@ from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.shared.clocks import PeerClocks
+from presence_actors.core.shared.detours import Detours
 from presence_actors.core.shared.doubt_lease import Testimony
 from presence_actors.core.shared.placement import Progress, layout_of, members_of
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
@@ -149,6 +151,7 @@ class WorkerMachine:
         self._returns = WorkerReturns(knobs, now, ended)
         self._attendance = Attendance(node, knobs, now.instant)
         self._clocks = PeerClocks(node, knobs, now)
+        self._detours = Detours(node, knobs)
         #: Set while the replicas wait for those clocks, to the end of the wait.
         self._starts_by: Instant | None = None
         #: Set from a start of the replicas without those clocks until they have been heard.
@@ -172,17 +175,10 @@ class WorkerMachine:
         match event:
             case MessagesReceived():
                 self._on_messages(event, batch)
+                if self._detours.peers:
+                    self._detours.note_frame(event, self._clocks.late_ms(event.sender), now.instant)
             case ClusterChanged():
-                self._clocks.note_cluster(event.workers, event.gateways, event.roster)
-                self._attendance.note_cluster(event, now.instant)
-                self._returns.note_roster(event.roster)
-                if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
-                    self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)
-                    self._tick_by(self._starts_by)
-                self._cluster = event
-                if self._zones.note_cluster(event):
-                    batch.take(self._zones.announce())
-                self._on_cluster(now)
+                self._on_directory(event, batch)
             case PeerLinked(node=node):
                 batch.take(self._zones.greet(node))
             case NoticeAnswered(shard=shard) if shard in self._replicas:
@@ -195,7 +191,10 @@ class WorkerMachine:
                 self._on_disk(event)
             case RestoreRequested():
                 batch.take([self._restore(event)])
-        effects = batch.effects(self._has_room, self._clocks)
+        sends = batch.sends(self._has_room, self._clocks)
+        if self._detours.peers:
+            sends = self._detours.route(sends, now.instant)
+        effects: list[WorkerEffect] = [*sends, *batch.reports]
         before, self._dialled = self._dialled, self._zones.dial
         is_same = before is self._dialled or before == self._dialled
         return effects if is_same else [*effects, self._dialled]
@@ -327,6 +326,20 @@ class WorkerMachine:
         if bucket is None:
             bucket = self._broadcast_limits[to] = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
         return bucket.take(size_of(message.said), self._now.instant)
+
+    def _on_directory(self, event: ClusterChanged, batch: _Batch) -> None:
+        now = self._now
+        self._clocks.note_cluster(event.workers, event.gateways, event.roster)
+        self._attendance.note_cluster(event, now.instant)
+        self._detours.note_cluster(event)
+        self._returns.note_roster(event.roster)
+        if event.roster and not self._cluster.workers and self._clocks.awaits_votes:
+            self._starts_by = Instant(now.instant + self._knobs.peer_silence_ms)
+            self._tick_by(self._starts_by)
+        self._cluster = event
+        if self._zones.note_cluster(event):
+            batch.take(self._zones.announce())
+        self._on_cluster(now)
 
     def _on_cluster(self, now: Now) -> None:
         workers, mine = self._cluster.workers, name_of(self._node)
@@ -519,6 +532,8 @@ class WorkerMachine:
                 case Loan():
                     to = name_of(message.borrower) if message.is_answer else message.lender
                     batch.take([Send(to, [message])])
+                case Detour():
+                    self._on_detour(sender, message, batch)
                 case Handover() | HandoverAck() if self._disk is not None:
                     batch.take(self._disk.receive(sender, message, self._now))
                     self._tick_by(self._now.instant)
@@ -529,6 +544,12 @@ class WorkerMachine:
         if reports:
             self._on_reports(sender, reports, batch)
         batch.take(self._authorship.take_reports())
+
+    def _on_detour(self, carrier: NodeId, detour: Detour, batch: _Batch) -> None:
+        is_ours, sends = self._detours.take(carrier, detour, self._now.instant)
+        batch.take(sends)
+        if is_ours:
+            self._on_messages(MessagesReceived(detour.sender, detour.messages), batch)
 
     def _on_gossip(
         self, shards: Iterable[ShardId], sender: NodeId, gossip: GossipDelta | GossipPromise
@@ -574,7 +595,7 @@ class WorkerMachine:
 
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
         self._clocks.note(sender, beat.timing)
-        self._attendance.note_beat(sender, beat, self._now.instant)
+        self._attendance.note_beat(sender, beat, self._now.instant, self._clocks.late_ms(sender))
         self._returns.note_beat(sender, beat, self._now)
         if self._unstarted:
             self._tick_by(self._starts_by and self._now.instant)
@@ -621,22 +642,22 @@ class WorkerMachine:
 class _Batch:
     """The effects of one event: messages by destination, in order, then all other effects."""
 
-    __slots__ = ("_messages", "_reports")
+    __slots__ = ("_messages", "reports")
 
     def __init__(self) -> None:
         self._messages: dict[NodeName, list[PeerMessage]] = {}
-        self._reports: list[WorkerEffect] = []
+        self.reports: list[WorkerEffect] = []
 
     def take(self, effects: Iterable[WorkerEffect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 self._messages.setdefault(effect.to, []).extend(effect.messages)
             else:
-                self._reports.append(effect)
+                self.reports.append(effect)
 
-    def effects(
+    def sends(
         self, has_room: Callable[[NodeName, Broadcasts], bool], clocks: PeerClocks
-    ) -> list[WorkerEffect]:
+    ) -> list[Send]:
         sends: list[Send] = []
         for to, messages in self._messages.items():
             kept: list[PeerMessage] = []
@@ -650,7 +671,7 @@ class _Batch:
                 promises[0] = msgspec.structs.replace(promises[0], timing=clocks.timing_for(to))
             if kept or promises:
                 sends.append(Send(to, [*kept, *promises]))
-        return [*sends, *self._reports]
+        return sends
 
 
 def _signed(effects: Iterable[WorkerEffect], replica: NodeId) -> Iterator[WorkerEffect]:

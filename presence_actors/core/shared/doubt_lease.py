@@ -186,10 +186,13 @@ class Tally:
         self.final: dict[NodeId, Instant] = {}
         #: The result of the last `count`.
         self.lapsed: tuple[NodeId, ...] = ()
+        self._counted_at = Instant(0)
 
     def note_roster(self, roster: Roster | None) -> None:
-        """Set the leases."""
+        """Set the leases. A gateway that has ended while it was lapsed stays so."""
         self._roster = roster or Roster()
+        for gateway in filter(self._roster.is_dead, self.lapsed):
+            self.final.setdefault(gateway, self._counted_at)
         self._terms, self._machines = terms_by_gateway(self._roster), _machines_of(self._roster)
 
     def note(self, worker: NodeId, beat_sent: Instant, refusals: dict[NodeId, Refusal]) -> None:
@@ -203,7 +206,7 @@ class Tally:
         """Update `lapsed`. A final lapse stays a while, for those who get the roster later."""
         if not (self._refusals or self.lapsed):
             return
-        oldest = now - self._knobs.unreachable_after_ms
+        self._counted_at, oldest = now, now - self._knobs.unreachable_after_ms
         self._refusals = {one: its for one, its in self._refusals.items() if its[0] > oldest}
         witnesses: dict[NodeId, dict[_Voter, bool]] = {}
         for worker, (_, refusals) in self._refusals.items():

@@ -8,16 +8,16 @@ other gateways know. If none of them has reached the shard either, tokens keep w
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 from operator import attrgetter
 
 from msgspec.structs import replace
 
 from crdt import Key, Row
-from presence_actors.core.effects import Send
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.ids import NodeId, ShardId, Topic, name_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX
-from presence_actors.core.messages import Loan
+from presence_actors.core.messages import Loan, PeerMessage
 from presence_actors.core.shared.contact import ShardState
 
 __all__ = ["Loans"]
@@ -26,8 +26,10 @@ __all__ = ["Loans"]
 class Loans:
     """Asks the other gateways in turn, and answers them. Any worker passes the messages on."""
 
-    def __init__(self, gateway: GatewayState) -> None:
-        self._gateway = gateway
+    def __init__(
+        self, gateway: GatewayState, send: Callable[[dict[NodeName, list[PeerMessage]]], None]
+    ) -> None:
+        self._gateway, self._send = gateway, send
         #: {shard: the last key that has arrived}.
         self._after: dict[ShardId, Key] = {}
 
@@ -47,24 +49,21 @@ class Loans:
                 workers[turn // len(lenders) % len(workers)],
             )
             loans = (Loan(gateway.node, lender, one, self._after.get(one)) for one in missing)
-            gateway.effects.append(Send(worker, [*loans]))
+            self._send({worker: [*loans]})
 
     def on_loan(self, worker: NodeId, loan: Loan) -> list[Row]:
         """Answer a request, or return the revocations of an answer."""
         gateway, shard = self._gateway, loan.shard
         if not loan.is_answer:
             if gateway.upstreams.at(shard) and gateway.revocations.has_all_of(shard):
-                gateway.effects.append(
-                    Send(name_of(worker), [replace(loan, is_answer=True, rows=self._part(loan))])
-                )
+                answer = replace(loan, is_answer=True, rows=self._part(loan))
+                self._send({name_of(worker): [answer]})
             return []
         if (loan.borrower, loan.after) != (gateway.node, self._after.get(shard)):
             return []
         if loan.rows:
             after = self._after[shard] = loan.rows[-1].key
-            gateway.effects.append(
-                Send(name_of(worker), [Loan(gateway.node, loan.lender, shard, after)])
-            )
+            self._send({name_of(worker): [Loan(gateway.node, loan.lender, shard, after)]})
         else:
             gateway.revocations.borrowed.add(shard)
         return loan.rows
