@@ -76,7 +76,7 @@ class Explanations:
             entries=[self._stored(view, row, decides=row in deciding) for row in live],
             intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
             restrictions=self._restrictions(namespace, user, view),
-            silent=gateway.upstreams.health.silence.names,
+            silent=gateway.upstreams.health.silent_for(gateway.upstreams.of(view.topic)),
             awaits_clients_until=gateway.upstreams.health.awaits_clients_until(
                 gateway.upstreams.of(view.topic)
             ),

@@ -187,7 +187,7 @@ class Queries:
         marked = [*map(subscriptions.reporter.marked, statuses)]
         # Gateways differ in the time of a mark, so the cursor has only its presence.
         doubt = [Doubt()] if marked != statuses else []
-        cursor = f"~{mark_of(*statuses, *doubt)}" if statuses else None
+        cursor = f"~{mark_of(*map(_undated, statuses), *doubt)}" if statuses else None
         oldest = None if event.max_staleness_ms is None else now.wall - event.max_staleness_ms
         statuses = marked
         if oldest is not None:
@@ -327,6 +327,11 @@ def _has_changes(event: QueryReceived, topics: list[TopicAnswer], cursor: str | 
         or read_mark(answer.cursor) != mark
         for answer in topics
     )
+
+
+def _undated(status: StatusFrame) -> StatusFrame:
+    is_marked = status.as_of and status.status == UserStatus.OFFLINE
+    return msgspec.structs.replace(status, as_of=WallMs(1)) if is_marked else status
 
 
 def _is_stale(topics: list[TopicAnswer], statuses: list[StatusFrame], oldest: WallMs) -> bool:

@@ -117,7 +117,7 @@ class Upstreams:
         knobs, pulse = self._configured, self._pulse
         wait_ms = knobs.snapshot_wait_ms + 2 * pulse.ms
         self._context.knobs = msgspec.structs.replace(knobs, snapshot_wait_ms=wait_ms)
-        self.health.silence.linger_ms = knobs.peer_silence_ms + pulse.ms
+        self.health.set_linger(knobs.peer_silence_ms + pulse.ms)
         for name, state in self.workers.by_name.items():
             if state.stream is not None:
                 state.stream.set_pulse(pulse.ms_with(name))

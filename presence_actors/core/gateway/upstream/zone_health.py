@@ -1,8 +1,14 @@
-"""Decides what a gateway can vouch for over all shards: the marks, the waits and its readiness."""
+"""Decides what a gateway can vouch for over all shards: the marks, the waits and its readiness.
+
+Doubt is as wide as its cause. A silent gateway may have any user, so it marks every `offline`. A
+shard that is *out*, because it has no timely replica or lacks sessions, marks only its own users.
+Any room may lack those, since a new session appears nowhere before its user has loaded. A session
+times out by the news of its user's shard alone, where each resume shows.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import ShardHealth
@@ -37,12 +43,16 @@ class ZoneHealth:
         self._workers = workers
         self._pulse = pulse
         self.restart = restart
-        #: The silent servers of all shards, since a room's entries depend on their users' shards.
-        self.silence = Silence(
-            context.knobs,
-            relapse_ms=context.knobs.relapse_ms,
-            meets_until=context.after(context.knobs.relapse_ms // 3),
+        relapse_ms = context.knobs.relapse_ms
+        #: The doubt of rooms and lists, from any cause, and the mark that every `offline` has.
+        self.silence, self.mark = (
+            Silence(
+                context.knobs, relapse_ms=relapse_ms, meets_until=context.after(relapse_ms // 3)
+            )
+            for _ in range(2)
         )
+        #: Those of each shard. They decide timeouts, so they lack the rule against blinking.
+        self._by_shard = [Silence(context.knobs) for _ in upstreams]
         #: The lapses that `silence` has been told of. Each shard learns of one in its own time.
         self._lapses: set[tuple[ShardId, NodeId]] = set()
         #: Set when a shard's health may change without a message. `take_changes` clears it once
@@ -103,21 +113,61 @@ class ZoneHealth:
             self.is_unsettled |= bool(health.delayed.statuses) or not is_calm
         return changed
 
-    def note_silences(self, *, may_end: bool = True) -> None:
-        """Update `silence`. It does not end while any shard lacks a synced replica."""
-        upstreams = self._upstreams
-        silences = [one for upstream in upstreams for one in upstream.health.reach.silences()]
-        for upstream in upstreams:
-            health = upstream.health
-            if health.cut_off or (self.silence.since and not health.is_current):
-                silences += [(name, health.last_contact_wall) for name in upstream.candidates]
-            elif health.awaits_clients and not health.is_starting:
-                silences += [(name, health.began) for name in upstream.candidates]
-        lapses = {(one.shard, node) for one in upstreams for node in one.health.reach.lapsed}
+    def set_linger(self, linger_ms: int) -> None:
+        """Set how long each silence outlasts its cause."""
+        for one in (self.silence, self.mark, *self._by_shard):
+            one.linger_ms = linger_ms
+
+    def note_silences(
+        self, *, may_end: bool = True, has_revocations: Callable[[ShardId], bool] = lambda _: True
+    ) -> list[ShardId]:
+        """Update the silences, and return the shards whose own mark has changed.
+
+        Args:
+            may_end: Whether the changes that a mark covers have all been published.
+            has_revocations: Says whether we have those of a shard. Without them, no user of their
+                namespaces gets in.
+        """
+        now, changed = self._context.now, list[ShardId]()
+        lapses = {(one.shard, node) for one in self._upstreams for node in one.health.reach.lapsed}
         if lapses - self._lapses:
             self.silence.note_lapse()
+            self.mark.note_lapse()
         self._lapses = lapses
-        self.silence.note(silences, self._context.now, may_end=may_end)
+        every, wide = list[tuple[str, WallMs]](), list[tuple[str, WallMs]]()
+        found = [*map(self._silences_of, self._upstreams)]
+        # If most are out, the cause is common, and one frame tells each client sooner.
+        is_common = 2 * sum(is_out for _, is_out in found) > len(found)
+        for upstream, (own, is_out) in zip(self._upstreams, found, strict=True):
+            health, silence = upstream.health, self._by_shard[upstream.shard]
+            is_barring = health.state is ShardState.UNSEEN and not has_revocations(upstream.shard)
+            is_apart = is_out and not (is_common or is_barring)
+            every += own
+            wide += () if is_apart else own
+            silence.note(own, now)
+            mark = silence.since if is_apart or health.mark else None
+            if mark != health.mark:
+                health.mark = mark
+                changed.append(upstream.shard)
+        self.silence.note(every, now, may_end=may_end)
+        self.mark.note(wide, now, may_end=may_end)
+        return changed
+
+    def _silences_of(self, upstream: Upstream) -> tuple[list[tuple[str, WallMs]], bool]:
+        """Return a shard's silent servers, and whether it is out. A change of replica ends none."""
+        health, names = upstream.health, upstream.candidates
+        own = health.reach.silences()
+        if health.cut_off or (self._by_shard[upstream.shard].since and not health.is_current):
+            return own + [(name, health.last_contact_wall) for name in names], health.cut_off
+        if health.awaits_clients and not health.is_starting:
+            return own + [(name, health.began) for name in names], True
+        return own, False
+
+    @property
+    def ends_at(self) -> Instant | None:
+        """When the next silence ends by the clock."""
+        silences = (self.silence, self.mark, *self._by_shard)
+        return min((one.ends_at for one in silences if one.ends_at), default=None)
 
     def take_outdated(self) -> Iterator[Topic]:
         """Yield the topics in which our own rows have become outdated, or current again."""
@@ -126,16 +176,21 @@ class ZoneHealth:
 
     # Answers.
 
-    def news(self) -> News:
-        """Return what the gateway knows of the servers at which a lost client may have resumed."""
-        now, shards = self._context.now, [one.health for one in self._upstreams]
-        dead_at = max(one.reach.lost_at for one in shards)
+    def news(self, upstream: Upstream) -> News:
+        """Return what is known of the servers at which a shard's lost client may have resumed."""
+        now, health = self._context.now, upstream.health
+        dead_at = max(one.health.reach.lost_at for one in self._upstreams)
         found_dead_at = now.instant - now.wall + dead_at if dead_at else LONG_AGO
-        if self.silence.since is not None:
+        if self._by_shard[upstream.shard].since is not None:
             return News(LONG_AGO, found_dead_at)
-        used = (one for one in self._workers.by_name.values() if one.stream is not None)
-        lost = (one.news_at for one in shards if not one.is_current)
-        return News(min([*(one.answered - one.lag_ms for one in used), *lost]), found_dead_at)
+        if upstream.worker is None or not health.is_current:
+            return News(health.news_at, found_dead_at)
+        state = self._workers[upstream.worker]
+        return News(state.answered - state.lag_ms, found_dead_at)
+
+    def silent_for(self, upstream: Upstream) -> list[str]:
+        """Return the silent servers that put the users of a shard in doubt."""
+        return sorted({*self.mark.names, *self._by_shard[upstream.shard].names})
 
     def is_wait_open_ended(self) -> bool:
         """Return whether a silent server or a hindrance still prolongs the wait for clients."""
