@@ -18,6 +18,9 @@ _TRIGGERS: Final = "presence_actors/core/replica/webhooks/triggers.py"
 _SEATS: Final = "tests/simulation/test_triggers.py"
 _LEASE: Final = "presence_actors/core/shared/doubt_lease.py"
 _ATTENDANCE: Final = "presence_actors/core/replica/gateways/attendance.py"
+_DETOURS: Final = "presence_actors/core/shared/detours.py"
+_ZONE: Final = "presence_actors/core/gateway/upstream/zone_health.py"
+_GRAY: Final = "tests/simulation/test_gray.py"
 _RETURNS: Final = "presence_actors/core/shared/returns.py"
 _RESTART: Final = "presence_actors/core/gateway/upstream/restart.py"
 _RULE: Final = "tests/unit/core/shared/test_returns.py"
@@ -606,7 +609,7 @@ MUTANTS: Final = (
     Mutant(
         "leave an offline without its mark during a silence",
         "presence_actors/core/gateway/topics/statuses.py",
-        "return msgspec.structs.replace(status, as_of=since)",
+        "return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))",
         "return status",
         _PROMISE,
         "no_breach and 11",
@@ -630,7 +633,7 @@ MUTANTS: Final = (
     Mutant(
         "show nothing while a server is silent",
         "presence_actors/core/gateway/topics/statuses.py",
-        "        return self._intent_expiry.aged(view.topic, status)",
+        "        return marked(self._intent_expiry.aged(view.topic, status), upstream.health.mark)",
         "        return StatusFrame(user=user, status=UserStatus.UNKNOWN) if self.mark else status",
         _PROMISE,
         "sick_machines and 51",
@@ -1127,8 +1130,8 @@ MUTANTS: Final = (
     Mutant(
         "show no mark for a shard that awaits clients",
         "presence_actors/core/gateway/upstream/zone_health.py",
-        "elif health.awaits_clients and not health.is_starting:",
-        "elif False:",
+        "if health.awaits_clients and not health.is_starting:",
+        "if False:",
         _TABLE,
         "gone_is_certainly and shard-none",
     ),
@@ -1250,5 +1253,109 @@ MUTANTS: Final = (
         "due",
         _SEATS,
         "page_after_page",
+    ),
+    Mutant(
+        "send nothing round a broken link",
+        _DETOURS,
+        "_WORKERS_MIN: Final = 3",
+        "_WORKERS_MIN: Final = 9",
+        _GRAY,
+        "causes_no_mark and not late",
+    ),
+    Mutant(
+        "take a late link for a sound one",
+        _DETOURS,
+        "if late_ms < self._knobs.peer_silence_ms:",
+        "if True:",
+        _GRAY,
+        "causes_no_mark and late",
+    ),
+    Mutant(
+        "ask through one worker only",
+        _DETOURS,
+        "next(iter(later or thirds), None)",
+        "next(iter(thirds[-1:]), None)",
+        _GRAY,
+        "reaches_both_ends",
+    ),
+    Mutant(
+        "send a frame both ways",
+        _DETOURS,
+        "        if now >= peer.probe_at:\n",
+        "        sends.append(send)\n        if now >= peer.probe_at:\n",
+        _GRAY,
+        "goes_round_once",
+    ),
+    Mutant(
+        "vouch for a sick machine",
+        _ATTENDANCE,
+        "can_lapse and self._is_sick(gateway, now):",
+        "can_lapse and False:",
+        _GRAY,
+        "until_it_is_steady and crashes",
+    ),
+    Mutant(
+        "give each start of a crash loop a whole lease",
+        _ATTENDANCE,
+        "return self._started if is_out else self._vouched_at[gateway]",
+        "return self._vouched_at[gateway]",
+        _GRAY,
+        "until_it_is_steady and crashes",
+    ),
+    Mutant(
+        "take a machine out after one burst of stalls",
+        _ATTENDANCE,
+        "return 2 * (its.last_at - its.first_at) >= self._knobs.relapse_ms",
+        "return True",
+        _GRAY,
+        "one_burst",
+    ),
+    Mutant(
+        "take a sick machine out though most are not well",
+        _ATTENDANCE,
+        "return 2 * well > self._seats",
+        "return True",
+        _GRAY,
+        "unless_most_are_well",
+    ),
+    Mutant(
+        "mark every user for one shard",
+        _ZONE,
+        "is_apart = is_out and not (is_common or is_barring)",
+        "is_apart = False",
+        _GRAY,
+        "only_its_own_users",
+    ),
+    Mutant(
+        "mark nobody for one shard",
+        _ZONE,
+        "mark = silence.since if is_apart or health.mark else None",
+        "mark = None",
+        _GRAY,
+        "only_its_own_users",
+    ),
+    Mutant(
+        "hold timeouts for the mark on screens",
+        _ZONE,
+        "if self._by_shard[upstream.shard].since is not None:",
+        "if self.silence.since is not None:",
+        _GRAY,
+        "against_blinking",
+    ),
+    Mutant(
+        "prompt no hidden page",
+        "presence_actors/core/gateway/clients/lifecycle.py",
+        "        self.heartbeats.send_prompts()\n",
+        "",
+        "tests/unit/core/gateway/clients/test_prompts.py",
+        "only_answers_prompts",
+    ),
+    Mutant(
+        "back off for longer than the gateway waits",
+        "presence_actors/core/session/connection.py",
+        "welcome.grace_ms, welcome.backoff_ms",
+        "welcome.grace_ms, self._backoff_ms",
+        "tests/unit/core/session/test_machine.py",
+        "backoff_of_the_last_welcome",
     ),
 )

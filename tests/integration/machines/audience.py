@@ -12,6 +12,7 @@ import aiohttp
 from aiohttp import web
 
 from presence_actors.client import PresenceClient, connect
+from presence_actors.config import ClusterConfig
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
@@ -33,7 +34,12 @@ from presence_actors.lab.sim.promise.judge import (
     look_of,
 )
 from presence_actors.lab.sim.promise.plans import ROOMS
-from presence_actors.lab.sim.promise.workload import StockMembers, show_client, show_frame
+from presence_actors.lab.sim.promise.workload import (
+    StockMembers,
+    show_client,
+    show_frame,
+    with_absent,
+)
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import decode_server
 from tests.integration.machines.zone import WEBHOOK_PORT, Zone
@@ -54,7 +60,10 @@ class Audience:
         self._random = random.Random(0)
         self.record = Record(zone.knobs.client_lease_ms, zone.knobs.grace_connection_ms)
         kinds = ["churner", "hidden", "hider", *(f"steady{n}" for n in range(STEADY))]
-        self.users = [self.name(kind, one) for one in zone.servers for kind in kinds] + ["nobody"]
+        self.users = [self.name(kind, one) for one in zone.servers for kind in kinds]
+        hiding = [self.name(kind, one) for one in zone.servers for kind in ("hidden", "hider")]
+        self.record.shards = with_absent(hiding, ClusterConfig().shards)
+        self.users += [one for one in self.record.shards if one not in hiding]
         self.clients: dict[str, PresenceClient] = {}
         self._devices: dict[str, Device] = {}
         #: {the address of a machine that has lost power: when}.

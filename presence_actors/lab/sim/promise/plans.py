@@ -6,6 +6,8 @@ A machine is named after the worker whose home it is. At most two faults run at 
 * `DELAY`: those links lag by up to `amount` ms, at once or as a queue fills, in one or both ways.
 * `RESTART`: a process crashes. `CRASH`: it does so every `amount` ms.
 * `PAUSE`: a machine stands still; with `amount`, for all but one second in each such period.
+  With the topology `BRIEFLY`, only for 4 s of each.
+* `LOSS`: a machine loses this share of its packets.
 * `MOVE`: a machine loses power. `amount` is its `Fate`.
 
 One plan in three also has an `OVERLOAD`, in which the gateways of some machines turn clients away.
@@ -14,13 +16,15 @@ Mostly it follows a `RESTART` of several machines together.
 Beside them, one machine's `CLOCK` may be wrong by `amount` ms, which excuses nothing. Nine plans
 in ten have the default settings, and the others a short `unreachable_ms_max`.
 
-A seed that ends in 0 has a *large* plan. The others have up to four machines, and faults that end
-within three minutes.
+A seed that ends in 0 has a *large* plan. One that ends in 5 or 7 has a *gray* one, in which a link
+or a machine is sick for minutes. The others have up to four machines, and faults that end within
+three minutes. One that ends in 6 has the quick times.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import partial
 from itertools import product
 from random import Random
 from typing import Final
@@ -32,11 +36,13 @@ from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, PlannedFault, RunPlan
 
 __all__ = [
+    "BRIEFLY",
     "KINDS",
     "PROMISE",
     "ROOMS",
     "Fate",
     "draw_ailments",
+    "draw_gray",
     "draw_outages",
     "draw_promise",
     "lost_by",
@@ -46,7 +52,8 @@ __all__ = [
 PROMISE: Final = "promise"
 _OUTAGES: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
 _AILMENTS: Final = (FaultKind.DELAY, FaultKind.CRASH, FaultKind.PAUSE)
-KINDS: Final = (*_OUTAGES, *_AILMENTS, FaultKind.CLOCK, FaultKind.OVERLOAD)
+KINDS: Final = (*_OUTAGES, *_AILMENTS, FaultKind.LOSS, FaultKind.CLOCK, FaultKind.OVERLOAD)
+BRIEFLY: Final = "briefly"
 ROOMS: Final = ("room:a", "room:b", "room:c")
 
 #: {number: its weight}. The cost of a run grows with the square of both.
@@ -58,6 +65,11 @@ _FEW_NODES: Final = 3
 #: {range of a fault's length in seconds: its weight}.
 _LENGTHS: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600): 1}
 _LARGE_EVERY: Final = 10
+_GRAY_DIGITS: Final = (5, 7)
+_QUICK_DIGIT: Final = 6
+#: {nodes of a gray plan: their weight}, and how long its first fault lasts.
+_GRAY_NODES: Final = {3: 6, 5: 3, 8: 1}
+_GRAY_MS: Final = (130_000, 170_000)
 #: {(zones, nodes) of a small plan: its weight}, and when its faults end at the latest.
 _SMALL_SHAPES: Final = {(1, 2): 2, (1, 3): 5, (1, 4): 3, (2, 2): 1}
 _SMALL_MS: Final = 180_000
@@ -101,7 +113,11 @@ def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
 
 def draw_promise(seed: int) -> RunPlan:
     """Return the plan of a seed. An overload comes with its last fault, or some time after it."""
+    if seed % _LARGE_EVERY in _GRAY_DIGITS:
+        return draw_gray(seed)
     plan, random = draw_ailments(seed), Random(f"{seed}/overload")
+    if seed % _LARGE_EVERY == _QUICK_DIGIT:
+        plan = replace(plan, knobs=Knobs.quick())
     if not _one_in(3, random):
         return plan
     faults = [one for one in plan.faults if one.kind is not FaultKind.CLOCK]
@@ -118,6 +134,35 @@ def draw_promise(seed: int) -> RunPlan:
         where=random.sample(machines, 1) if _one_in(5, random) else machines,
     )
     return replace(plan, faults=[*plan.faults, *crash, overload])
+
+
+def draw_gray(seed: int) -> RunPlan:
+    """Return a plan with a long gray fault. Two in three have a second fault, gray or not."""
+    random = Random(f"{seed}/gray")
+    (nodes,) = random.choices([*_GRAY_NODES], [*_GRAY_NODES.values()])
+    plan = _plan_of(seed, zones=1, nodes=nodes, random=random)
+    at_ms, span_ms = _WARM_UP_MS + random.randrange(10_000), random.randrange(*_GRAY_MS)
+    plan.faults.append(_gray_fault(plan, at_ms, span_ms, random))
+    if (second := random.choice([None, _gray_fault, _fault])) is not None:
+        later_ms = random.randrange(span_ms)
+        plan.faults.append(second(plan, at_ms + later_ms, random.randrange(1_000, 60_000), random))
+    _add_people(plan, random)
+    return plan
+
+
+def _gray_fault(plan: RunPlan, at_ms: int, span_ms: int, random: Random) -> PlannedFault:
+    one, other = random.sample(machines_of(plan), 2)
+    link = partial(PlannedFault, topology="link", pairs=[(one, other)])
+    machine, period_ms = partial(PlannedFault, where=[one]), random.randrange(8_000, 30_001, 2_000)
+    return random.choice(
+        [
+            partial(link, kind=FaultKind.CUT, amount=random.randrange(2)),
+            partial(link, kind=FaultKind.DELAY, amount=random.choice([700, 2_500, 12_000])),
+            partial(machine, kind=FaultKind.PAUSE, topology=BRIEFLY, amount=period_ms),
+            partial(machine, kind=FaultKind.CRASH, amount=period_ms),
+            partial(machine, kind=FaultKind.LOSS, amount=random.choice([0.1, 0.3, 0.4])),
+        ]
+    )(at_ms=at_ms, span_ms=span_ms)
 
 
 def draw_ailments(seed: int) -> RunPlan:
@@ -173,7 +218,19 @@ def draw_outages(seed: int, *, is_small: bool = False) -> RunPlan:
         ((zones, nodes),) = random.choices([*_SMALL_SHAPES], [*_SMALL_SHAPES.values()])
     elif nodes <= _FEW_NODES:
         zones = _MANY_ZONES.get(seed % 10, zones)
-    plan = RunPlan(
+    plan = _plan_of(seed, zones=zones, nodes=nodes, random=random)
+    _add_faults(plan, random)
+    if is_small:
+        early = (one for one in plan.faults[: random.randint(1, 3)] if one.at_ms < _SMALL_MS)
+        plan.faults[:] = [
+            replace(one, span_ms=min(one.span_ms, _SMALL_MS - one.at_ms)) for one in early
+        ]
+    _add_people(plan, random)
+    return plan
+
+
+def _plan_of(seed: int, *, zones: int, nodes: int, random: Random) -> RunPlan:
+    return RunPlan(
         seed=seed,
         zones=[*"abcde"[:zones]],
         workers=nodes,
@@ -187,12 +244,9 @@ def draw_outages(seed: int, *, is_small: bool = False) -> RunPlan:
         people=[],
         faults=[],
     )
-    _add_faults(plan, random)
-    if is_small:
-        early = (one for one in plan.faults[: random.randint(1, 3)] if one.at_ms < _SMALL_MS)
-        plan.faults[:] = [
-            replace(one, span_ms=min(one.span_ms, _SMALL_MS - one.at_ms)) for one in early
-        ]
+
+
+def _add_people(plan: RunPlan, random: Random) -> None:
     gateways = [NodeName(machine.replace("/w", "/g")) for machine in machines_of(plan)]
     for user, behaviour in enumerate(_USERS):
         for device in ("mobile", "desktop")[: random.choice([1, 1, 2])]:
@@ -207,7 +261,6 @@ def draw_outages(seed: int, *, is_small: bool = False) -> RunPlan:
                 pace_ms=random.choice([10_000, 30_000]),
             )
             plan.people.append(persona)
-    return plan
 
 
 def _add_faults(plan: RunPlan, random: Random) -> None:

@@ -12,6 +12,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, zone_of
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.lab.sim.nemesis import Injected
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway, node_seats
 from presence_actors.lab.sim.promise.grants import Grants
@@ -28,7 +29,7 @@ from presence_actors.lab.sim.promise.judge import (
     Record,
 )
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import Fate, lost_by
+from presence_actors.lab.sim.promise.plans import BRIEFLY, Fate, lost_by
 from presence_actors.lab.sim.promise.troubles import Troubles
 from presence_actors.lab.sim.promise.workload import (
     Backend,
@@ -39,6 +40,7 @@ from presence_actors.lab.sim.promise.workload import (
     Stock,
     Stream,
     Watcher,
+    with_absent,
 )
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.verdict import Violation
@@ -54,7 +56,14 @@ _WATCHED_GATEWAYS: Final = 3
 _HARMLESS_MS: Final = 12_000
 #: How long a stuttering machine runs between two stalls.
 _RESPITE_MS: Final = 1_000
+_BRIEF_STALL_MS: Final = 4_000
 _BREACHES_SHOWN: Final = 5
+#: `Loss.certain_ms` and `settled_ms` for a link, for a sick machine, and with the quick times.
+_LINK_MS: Final = (6_000, 6_000)
+_SICK_MS: Final = (120_000, 200_000)
+_QUICK_MS: Final = (35_000, 35_000)
+#: A machine is sick if it stalls or crashes at least this often.
+_SICK_PERIOD_MS: Final = 30_000
 
 
 class Promise(Scenario):
@@ -71,7 +80,8 @@ class Promise(Scenario):
             Person(world, persona, self.record, may_unhide=self._may_unhide, log=self.log)
             for persona in plan.people
         ]
-        users = [*dict.fromkeys(persona.user for persona in plan.people), "nobody"]
+        self.record.shards = with_absent([one.user for one in plan.people], plan.shards)
+        users = [*self.record.shards]
         watcher, random = (world, self.record, users), Random(f"{plan.seed}/watchers")
         gateways = [*filter(is_gateway, plan.hosts)]
         self._watchers: list[Watcher] = [
@@ -125,9 +135,9 @@ class Promise(Scenario):
         return min(whole_ms, world.elapsed_ms - started_ms) > self.plan.knobs.lease_ms
 
     def _has_restarted(self, whole_ms: int) -> bool:
-        """Return whether processes have had time to start, and clients after a whole restart."""
+        """Return whether processes have had time to start or steady, and clients to return."""
         is_up = whole_ms >= FRESH_MS or all(one.alive for one in self.world.processes.values())
-        return is_up and self.world.elapsed_ms > self._troubles.restarts_until
+        return is_up and self.world.elapsed_ms > self._troubles.aftermath_until
 
     def check_end(self) -> Violation | None:
         """Return the judge's first breaches."""
@@ -182,19 +192,39 @@ class Promise(Scenario):
 
     def _note_loss(self, fault: PlannedFault) -> None:
         """End the loss of a single machine, or begin one if all earlier faults have settled."""
-        record, now, machine = self.record, self.world.elapsed_ms, lost_by(fault, self.plan)
+        record, now, knobs = self.record, self.world.elapsed_ms, self.plan.knobs
         for loss in record.losses:
             loss.end = min(loss.end, now)
         is_calm = all(end + SETTLED_MS <= now for _, end in record.faults)
-        is_default = self.plan.knobs.lease_ms == Knobs().lease_ms
-        if machine and is_calm and is_default and self._machines.is_spread(zone_of(machine)):
-            record.losses.append(Loss(machine, now, now + fault.span_ms))
+        place = (fault.where or fault.pairs[0])[0]
+        if not (is_calm and self._machines.is_spread(zone_of(place))):
+            return
+        end, has_short_lease = now + fault.span_ms, knobs.lease_ms <= Knobs().lease_ms
+        is_periodic = fault.kind in (FaultKind.PAUSE, FaultKind.CRASH)
+        keeps_failing = is_periodic and 0 < fault.amount <= _SICK_PERIOD_MS
+        if self._is_of_link(fault):
+            record.losses.append(Loss("", now, end, *_LINK_MS))
+        elif has_short_lease and (machine := lost_by(fault, self.plan)):
+            times = _QUICK_MS if knobs == Knobs.quick() else ()
+            record.losses.append(Loss(machine, now, end, *times))
+        elif has_short_lease and self.plan.nodes and keeps_failing:
+            record.losses.append(Loss(place, now, end, *_SICK_MS))
+
+    def _is_of_link(self, fault: PlannedFault) -> bool:
+        """Return whether a fault strikes one link, in a zone that has a way round it."""
+        zones = {zone_of(end) for pair in fault.pairs for end in pair}
+        return len(fault.pairs) == len(zones) == 1 and self.plan.workers >= MACHINES_MIN
 
     def _impair_links(self, fault: PlannedFault) -> None:
         world, one_way = self._machines, bool(fault.amount)
         side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
         cut = Cut(side, other, world.elapsed_ms, world.elapsed_ms + fault.span_ms)
-        self.record.cuts.append(cut)
+        if self._is_of_link(fault):
+            self._troubles.links.append(cut)
+        else:
+            self.record.cuts.append(cut)
+            for machine in min(side, other, key=len):
+                self._troubles.note_outage(machine, fault.span_ms)
         self._troubles.note_failover()
 
         def heal() -> None:
@@ -227,8 +257,13 @@ class Promise(Scenario):
             world.after(span_ms, partial(world.power_on, machine, fate))
         elif fault.kind is FaultKind.PAUSE:
             for at_ms in range(0, span_ms, period_ms):
-                still_ms = min(span_ms - at_ms, period_ms - _RESPITE_MS * bool(fault.amount))
-                world.after(at_ms, partial(world.stand_still, machine, still_ms))
+                still_ms = period_ms - _RESPITE_MS * bool(fault.amount)
+                still_ms = _BRIEF_STALL_MS if fault.topology == BRIEFLY else still_ms
+                world.after(
+                    at_ms, partial(world.stand_still, machine, min(span_ms - at_ms, still_ms))
+                )
+        elif fault.kind is FaultKind.LOSS:
+            world.lose_packets(machine, fault.amount, span_ms)
         else:
             seats = [node_seats(machine)[fault.at_ms % 2]]
             if len(fault.where) > 1:
@@ -237,7 +272,10 @@ class Promise(Scenario):
                 down_ms = period_ms // 2 if fault.amount else span_ms
                 world.after(at_ms, partial(self._crash, seat, down_ms, period_ms))
             return
-        self._troubles.strike(machine, span_ms)
+        repeats = fault.kind is FaultKind.LOSS or (
+            fault.kind is FaultKind.PAUSE and fault.amount > 0
+        )
+        self._troubles.strike(machine, span_ms, repeats=repeats)
 
     def _crash(self, seat: NodeName, down_ms: int, period_ms: int) -> None:
         """Kill a process on whichever machine it runs by now."""

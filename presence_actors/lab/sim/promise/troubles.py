@@ -2,10 +2,11 @@
 
 This follows from the faults, and from where the processes run. It never asks the service.
 
-A machine is *sick* while a fault strikes it or one of its links, and while it reaches fewer than
-half of its zone's machines. A shard is *out* at a machine that reaches no healthy one of its zone
-with the shard's data. Nothing is demanded of either. Nor is it in the moment after a fault strikes,
-in which gateways change their replicas.
+A machine is *sick* while a fault strikes it, while it reaches fewer than half of its zone's
+machines, and while one of its links is broken with no healthy machine to go round by. A shard is
+*out* at a machine that reaches no healthy one of its zone with the shard's data. Nothing is
+demanded of either. Nor is it in the moment after a fault strikes, in which gateways change their
+replicas. After three outages in a row, a machine's fault lasts until it has been steady a minute.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ __all__ = ["Troubles"]
 _ROUND_MS: Final = 1_000
 #: The rounds that a new replica gets to take the data from its peers, or from the files.
 _SYNC_ROUNDS: Final = 4
+_OUTAGES: Final = 3
+_STEADY_MS: Final = 60_000
 
 
 class Troubles:
@@ -41,8 +44,12 @@ class Troubles:
         self._synced: dict[tuple[NodeId, ShardId], int] = {}
         #: The (worker, shard) whose data is in a file at that worker's home.
         self._filed: set[tuple[NodeName, ShardId]] = set()
-        #: Until when the clients of a zone that has restarted as a whole may return.
-        self.restarts_until = 0
+        #: Until when clients may return after a zone's restart, or a machine is on probation.
+        self.aftermath_until = 0
+        #: {machine: its outages in a row, and when the last one ends}.
+        self._outages: dict[str, tuple[int, int]] = {}
+        #: The faults of single links within a zone. They are no cuts of the record.
+        self.links: list[Cut] = []
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
         self._overloads: dict[str, int] = {}
         self._awaits_until: dict[str, int] = {}
@@ -52,10 +59,19 @@ class Troubles:
         self._shards = {need: shard_of(one, shards=plan.shards) for need, one in topics.items()}
         world.after(_ROUND_MS, self._round)
 
-    def strike(self, machine: str, span_ms: int) -> None:
+    def strike(self, machine: str, span_ms: int, *, repeats: bool = False) -> None:
         """Record a fault of a machine, or of a process there."""
+        self.note_outage(machine, span_ms, repeats=repeats)
         self._struck[machine] = max(self._struck.get(machine, 0), self._world.elapsed_ms + span_ms)
         self.note_failover()
+
+    def note_outage(self, machine: str, span_ms: int, *, repeats: bool = False) -> None:
+        """Record that the others do not hear a machine in time: once, or again and again."""
+        now, (count, end) = self._world.elapsed_ms, self._outages.get(machine, (0, 0))
+        count = (count if now < end + _STEADY_MS else 0) + (_OUTAGES if repeats else 1)
+        self._outages[machine] = count, max(end, now + span_ms)
+        if count >= _OUTAGES <= self._plan.workers:
+            self.aftermath_until = max(self.aftermath_until, now + span_ms + _STEADY_MS)
 
     def note_overload(self, zone: str, span_ms: int) -> None:
         """Record that gateways of a zone turn clients away."""
@@ -79,6 +95,10 @@ class Troubles:
         if is_faulty:
             self._survey()
             self._note_restarts()
+        for machine, (count, end) in self._outages.items():
+            # The judge allows each machine the other half.
+            if count >= _OUTAGES <= self._plan.workers and world.elapsed_ms < end + _STEADY_MS // 2:
+                self._add(machine, READY)
         for one in (one for one in world.running if is_gateway(one.name)):
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
             is_replaced = world.processes[one.name] is not one  # Its successor answers for it.
@@ -109,10 +129,24 @@ class Troubles:
             if now < until:
                 self._awaits_until[machine] = until
                 self._add(machine, RESTART)
-                self.restarts_until = now + _ROUND_MS
+                self.aftermath_until = max(self.aftermath_until, now + _ROUND_MS)
 
     def _cuts(self) -> list[Cut]:
-        return [one for one in self._record.cuts if self._world.elapsed_ms <= one.end]
+        now = self._world.elapsed_ms
+        links = [one for one in self.links if now <= one.end]
+        cuts = [one for one in self._record.cuts if now <= one.end]
+        return cuts + [one for one in links if not self._has_detour(one, cuts + links)]
+
+    def _has_detour(self, link: Cut, cuts: list[Cut]) -> bool:
+        world, ends = self._world, (*link.side, *link.other)
+        return any(
+            world.is_awake(worker := world.processes[third])
+            and world.place_of(worker) == third
+            and not self._is_down(third)
+            and not any(cut.separates(third, end) for cut in cuts for end in ends)
+            for third in machines_of(self._plan, zone_of(ends[0]))
+            if third not in ends
+        )
 
     def _is_down(self, machine: str) -> bool:
         return machine in self._world.off or self._world.elapsed_ms <= self._struck.get(machine, -1)

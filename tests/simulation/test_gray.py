@@ -1,0 +1,265 @@
+"""Faults that would last until a repair: a broken link, a sick machine, a shard without replicas.
+
+All settings are defaults. An app needs a certain `offline`, so each test watches an absent user and
+the webhooks of those who leave.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+
+import pytest
+
+from presence_actors.core.effects import Notify
+from presence_actors.core.gateway.clients.lifecycle import LAPSED
+from presence_actors.core.ids import user_topic
+from presence_actors.core.messages import Detour
+from presence_actors.core.session.interface import MessageCame
+from presence_actors.core.shared.placement import placed_on, shard_of
+from presence_actors.core.vocabulary import Listen, Set, Speak, Sub
+from presence_actors.lab.sim.cluster.network import Frame
+from presence_actors.lab.sim.promise.judge import Cut
+from tests.long_runs import long_cases
+from tests.simulation.seats import Club, S
+from tests.simulation.steering import ROOM, status_frames
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+SHARDS = range(4)
+#: A closed tab is reported this soon in a calm.
+CALM_MS = 18 * S + 500
+
+
+def user_in(shard: int, kind: str) -> str:
+    names = (f"{kind}{number}" for number in count())
+    return next(one for one in names if shard_of(user_topic("default", one), shards=4) == shard)
+
+
+ABSENT = [user_in(shard, "nobody") for shard in SHARDS]
+
+
+class Site(Club):
+    def __init__(self, *args, **options) -> None:
+        self.sent_away: set[str] = set()
+        self.detours, self._tabs = 0, count()
+        super().__init__(*args, **options)
+
+    def _lose(self, client, connection, code, reason) -> None:
+        if reason == LAPSED:
+            self.sent_away.add(client.name)
+        super()._lose(client, connection, code, reason)
+
+    def _receive(self, sender, to, frame: Frame) -> None:
+        self.detours += any(isinstance(one, Detour) and one.messages for one in frame.messages)
+        super()._receive(sender, to, frame)
+
+    def watch(self, gateway: int, users: list[str] = ABSENT, name: str = ""):
+        client = self.client(name or f"watcher{gateway}", gateways=[gateway])
+        client.ask(Sub(users=users, topics=[ROOM]))
+        self.run(S)
+        return client
+
+    def tabs(self, gateway: int, shards=SHARDS) -> list:
+        """Sign in a user of each shard."""
+        kind = f"tab{next(self._tabs)}-"
+        tabs = [self.client(user_in(one, kind), gateways=[gateway]) for one in shards]
+        self.run(3 * S)
+        return tabs
+
+    def reports(self, tabs: list, within_ms: int = CALM_MS) -> bool:
+        """Close tabs, and return whether a certain `offline` of each is posted in time."""
+
+        def posted() -> bool:
+            statuses = (one for one in self.attempts if isinstance(one, Notify))
+            gone = {one.user for one in statuses if one.status == "offline" and not one.as_of}
+            return gone >= {tab.name for tab in tabs}
+
+        assert not posted()
+        for tab in tabs:
+            tab.vanish()
+        return self.run_until(posted, within_ms)
+
+    def break_link(self, one: int, other: int, kind: str = "broken") -> Cut:
+        cut = Cut([f"a/w{one}"], [f"a/w{other}"], self.elapsed_ms)
+        if kind == "late":
+            self.lag(cut, 5 * S, one_way=False, ramp_ms=15 * S)
+        else:
+            self.begin_cut(cut, one_way=kind == "one way")
+        return cut
+
+    def sicken(self, machine: str, kind: str, span_ms: int, *, period_ms: int = 20 * S) -> None:
+        if kind == "loses packets":
+            self.lose_packets(machine, 0.4, span_ms)
+            return
+        strike = self.stand_still if kind == "stalls" else self.crash
+        for at_ms in range(0, span_ms, period_ms):
+            self.after(at_ms, partial(strike, machine, 4 * S))
+
+    def lapsed(self) -> list[str]:
+        gateways = (one for one in self.running if "/g" in one.name)
+        return sorted(one.name for one in gateways if one.gateway.has_lapsed)
+
+
+def marks(client, users: list[str] = ABSENT) -> int:
+    """Return how often a client has had one of these users as uncertain."""
+    return sum(not one.certain for user in users for one in status_frames(client, user))
+
+
+def is_certain(client, users: list[str] = ABSENT) -> bool:
+    return all(client.machine.status(user).certain for user in users)
+
+
+# --- a broken link
+
+
+@pytest.mark.parametrize("kind", ["broken", "late", *long_cases("one way")])
+def test_a_broken_link_causes_no_mark_and_delays_no_leave(kind: str) -> None:
+    site = Site()
+    watchers, tabs = [site.watch(one) for one in range(3)], site.tabs(1) + site.tabs(2)
+    cut = site.break_link(1, 2, kind)
+    site.run(8 * S)
+    assert site.reports(tabs)
+    assert ([*map(marks, watchers)], site.sent_away, site.detours > 0) == ([0, 0, 0], set(), True)
+    cut.end = site.elapsed_ms
+    site.end_cut(cut, one_way=kind == "one way")
+    site.run(8 * S)  # A late link first empties its queue.
+    before = site.detours
+    site.run(2 * S)
+    assert site.detours == before
+
+
+def test_a_message_goes_round_once_also_while_the_link_breaks_and_heals() -> None:
+    site = Site()
+    ann, bob = site.watch(1), site.watch(2)
+    ann.ask(Set(topic=ROOM, meta={}))
+    bob.ask(Listen(topic=ROOM))
+    for number in range(140):
+        if number == 10:
+            cut = site.break_link(1, 2, "one way")
+        elif number == 80:
+            site.end_cut(cut, one_way=True)
+        ann.ask(Speak(topic=ROOM, event="line", payload=number))
+        site.run(100)
+    heard = [one.frame.payload for _, one in bob.told if isinstance(one, MessageCame)]
+    assert len(heard) == len({*heard})
+    assert {*heard} >= {*range(45, 140)}
+
+
+def test_frames_find_the_one_machine_that_reaches_both_ends() -> None:
+    site = Site(machines=5)
+    watchers = [site.watch(1), site.watch(2)]
+    for pair in [(1, 2), (1, 3), (2, 4)]:
+        site.break_link(*pair)
+    site.run(10 * S)
+    assert [*map(marks, watchers)] == [0, 0]
+
+
+@pytest.mark.long
+def test_a_broken_link_to_the_head_costs_one_restart_after_the_repair() -> None:
+    site = Site(machines=4)
+    alice, tabs, before = site.watch(2), site.tabs(1), {one.node for one in site.running}
+    cut = site.break_link(0, 1)
+    site.run(60 * S)
+    assert site.reports(tabs)
+    assert (marks(alice), {one.node for one in site.running}) == (0, before)
+    site.end_cut(cut)
+    site.run(20 * S)
+    assert {one.name for one in site.running if one.node not in before} == {"a/g1", "a/w1"}
+    assert is_certain(alice)
+
+
+# --- a sick machine
+
+
+@pytest.mark.parametrize("kind", ["crashes", *long_cases("stalls", "loses packets")])
+def test_a_sick_machine_loses_its_lease_until_it_is_steady(kind: str) -> None:
+    site = Site()
+    alice, settles_ms = site.watch(0), 50 * S if kind == "crashes" else 120 * S
+    site.sicken("a/w2", kind, settles_ms + 40 * S)
+    site.run(settles_ms)
+    before = marks(alice)
+    assert site.reports(site.tabs(1))
+    assert (is_certain(alice), marks(alice), site.lapsed()) == (True, before, ["a/g2"])
+    assert site.gateway(2).unready == "unsteady"
+    assert site.run_until(lambda: site.gateway(2).ready, 20 * S + 65 * S)
+
+
+def test_one_burst_of_stalls_sends_nobody_away() -> None:
+    site = Site()
+    site.watch(2)
+    site.sicken("a/w2", "stalls", 15 * S, period_ms=5 * S)
+    site.run(40 * S)
+    assert (site.gateway(2).unready, site.sent_away) == ("unsteady", set())
+
+
+@pytest.mark.parametrize("other", ["is lost", *long_cases("is as sick")])
+def test_a_sick_machine_serves_unless_most_are_well(other: str) -> None:
+    site = Site()
+    site.watch(2)
+    site.sicken("a/w2", "stalls", 80 * S, period_ms=10 * S)
+    site.run(5 * S)
+    if other == "is lost":
+        site.power_off("a/w1")
+    else:
+        site.sicken("a/w1", "stalls", 75 * S, period_ms=10 * S)
+    site.run(55 * S)
+    assert (site.lapsed(), site.sent_away) == ([], set())
+
+
+# --- doubt is no wider than its cause
+
+
+@pytest.mark.long
+def test_a_closed_shard_leaves_the_users_of_the_others_certain() -> None:
+    site = Site(machines=6)
+    owners = [placed_on(shard, site.directory("a").layout) for shard in SHARDS]
+    lost = next(one for one in owners if "a/w0" not in one)
+    others = [shard for shard in SHARDS if {*owners[shard]} != {*lost}]
+    closed = [shard for shard in SHARDS if shard not in others]
+    alice = site.watch(0, name=user_in(others[0], "alice"))
+    held, tabs = site.tabs(0, closed), site.tabs(0, others)
+    for machine in lost:
+        site.power_off(machine)
+    held[0].vanish()  # It waits for its shard, ahead of the others.
+    site.run(S)
+    assert site.reports(tabs, 25 * S + 75 * S + 5 * S)
+    assert [alice.machine.status(one).certain for one in ABSENT] == [s in others for s in SHARDS]
+    assert site.reports(site.tabs(0, others))
+
+
+@pytest.mark.parametrize("reader", ["native", *long_cases("http")])
+def test_a_shard_that_has_lost_its_sessions_marks_only_its_own_users(reader: str) -> None:
+    site = Site(machines=5)
+    owners = [{*placed_on(shard, site.directory("a").layout)} for shard in SHARDS]
+    lost = next(one for one in owners if "a/w0" not in one)
+    alice = site.watch(0, name=user_in(owners.index(next(o for o in owners if o != lost)), "alice"))
+    site.restart(sorted(lost))
+    site.run(15 * S)
+    shown = site.read([], ABSENT).users if reader == "http" else map(alice.machine.status, ABSENT)
+    assert [(one.status, bool(one.as_of)) for one in shown] == [
+        ("offline", one == lost) for one in owners
+    ]
+
+
+def test_a_mark_that_stays_against_blinking_delays_no_timeout() -> None:
+    site = Site("ab", machines=2)
+    alice, tabs = site.watch(0), site.tabs(0)
+    site.run(5 * S)
+    for _ in range(2):
+        site.part(["a/w0", "a/w1"], 4 * S)
+        site.run(10 * S)
+    assert site.reports(tabs)
+    assert not is_certain(alice)
+
+
+@pytest.mark.long
+def test_a_machine_that_returns_causes_no_second_doubt() -> None:
+    site = Site(machines=4)
+    alice, _ = site.watch(0), site.tabs(1)
+    site.part(["a/w1"], 70 * S)
+    site.run(45 * S)
+    before = marks(alice)
+    site.run(70 * S)
+    assert (is_certain(alice), marks(alice)) == (True, before)
+    assert site.place_of(site.processes["a/w1"]) == "a/w1"
