@@ -205,7 +205,9 @@ class Promise(Scenario):
         if self._is_of_link(fault):
             record.losses.append(Loss("", now, end, *_LINK_MS))
         elif has_short_lease and (machine := lost_by(fault, self.plan)):
-            times = _QUICK_MS if knobs == Knobs.quick() else ()
+            # A late machine's last beats still arrive, so its lease ends that much later.
+            is_quick = knobs == Knobs.quick() and fault.kind is not FaultKind.DELAY
+            times = _QUICK_MS if is_quick else ()
             record.losses.append(Loss(machine, now, end, *times))
         elif has_short_lease and self.plan.nodes and keeps_failing:
             record.losses.append(Loss(place, now, end, *_SICK_MS))
