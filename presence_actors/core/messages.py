@@ -452,7 +452,7 @@ class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class Detour(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """A frame on its way through a third worker (`core.shared.detours`).
+    """A frame on its way through a third worker (`core.detours`).
 
     Without messages, it asks for frames by the way that it has come. Sent directly, it is a probe.
     """

@@ -221,8 +221,8 @@ def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault:
         world.resume("a/w3")
         world.run(1_000 if fault == "stall" else 4_000)
     assert unready(world) == [None, None, None, "unsteady"]
-    assert [one.as_of is None for one in status_frames(alice, USERS[0])][3:] in ([], [False])
-    world.run(32_000)
+    assert [one.as_of is None for one in status_frames(alice, USERS[0])][3:] == [False, True]
+    world.run(62_000)
     assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 4)
 
 
@@ -248,7 +248,7 @@ def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balan
     world.begin_cut(cut := Cut(MACHINES[:1], MACHINES[1:], world.elapsed_ms))
     world.run(5_000)
     world.end_cut(cut)
-    world.run(24_000)
+    world.run(54_000)  # A minute after its last restart, but not after the cut.
     assert not attendance.is_unsteady(gateway, world.instant)
 
 

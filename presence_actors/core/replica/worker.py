@@ -27,6 +27,7 @@ import msgspec
 
 from crdt import KeyHasher, VersionVector
 from presence_actors.config import Knobs
+from presence_actors.core.detours import Detours
 from presence_actors.core.effects import (
     RestoreResult,
     Send,
@@ -87,7 +88,6 @@ from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.shared.clocks import PeerClocks
-from presence_actors.core.shared.detours import Detours
 from presence_actors.core.shared.doubt_lease import Testimony
 from presence_actors.core.shared.placement import Progress, layout_of, members_of
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
