@@ -221,7 +221,8 @@ def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault:
         world.resume("a/w3")
         world.run(1_000 if fault == "stall" else 4_000)
     assert unready(world) == [None, None, None, "unsteady"]
-    assert [one.as_of is None for one in status_frames(alice, USERS[0])][3:] == [False, True]
+    certain = [one.as_of is None for one in status_frames(alice, USERS[0])]
+    assert certain[3:] == ([False] if fault == "stall" else [False, True])  # Its lease ends it.
     world.run(62_000)
     assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 4)
 
