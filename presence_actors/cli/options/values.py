@@ -404,7 +404,8 @@ def _flags(
     """Yield the arguments of `presence restart` that remove the differences."""
     # Another preset changes most settings by itself.
     left = requested.config.knobs.changes_from(_with_times(running.config, requested.config.times))
-    keys = [key for key, _ in found if not key.startswith(KNOB)] + [KNOB + name for name in left]
+    others = [key for key, _ in found if not key.startswith(KNOB) or key[len(KNOB) :] in left]
+    keys = dict.fromkeys([*others, *(KNOB + name for name in left)])
     if given.file is not None:
         yield from ("--config", str(given.file))
     values = values_of(requested)
