@@ -1344,9 +1344,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "prompt no hidden page",
-        "presence_actors/core/gateway/clients/lifecycle.py",
-        "        self.heartbeats.send_prompts()\n",
-        "",
+        "presence_actors/core/gateway/clients/connection.py",
+        "if self._lease_ms < _THROTTLED_MS:",
+        "if False:",
         "tests/unit/core/gateway/clients/test_prompts.py",
         "only_answers_prompts",
     ),

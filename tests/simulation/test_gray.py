@@ -131,12 +131,14 @@ def test_a_broken_link_causes_no_mark_and_delays_no_leave(kind: str) -> None:
 
 def test_a_message_goes_round_once_also_while_the_link_breaks_and_heals() -> None:
     site = Site()
-    ann, bob = site.watch(1), site.watch(2)
+    owners = placed_on(shard_of(f"default/{ROOM}", shards=4), site.directory("a").layout)
+    ends = [int(one[-1]) for one in owners]
+    ann, bob = map(site.watch, ends)
     ann.ask(Set(topic=ROOM, meta={}))
     bob.ask(Listen(topic=ROOM))
     for number in range(140):
         if number == 10:
-            cut = site.break_link(1, 2, "one way")
+            cut = site.break_link(*ends, "one way")
         elif number == 80:
             site.end_cut(cut, one_way=True)
         ann.ask(Speak(topic=ROOM, event="line", payload=number))
@@ -153,6 +155,8 @@ def test_frames_find_the_one_machine_that_reaches_both_ends() -> None:
         site.break_link(*pair)
     site.run(10 * S)
     assert [*map(marks, watchers)] == [0, 0]
+    heard = (site.gateway(one)._gateway.upstreams.workers.timely() for one in (1, 2))
+    assert [*map(len, heard)] == [5, 5]
 
 
 @pytest.mark.long
