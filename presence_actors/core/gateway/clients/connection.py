@@ -212,7 +212,7 @@ class Heartbeats:
         #: When to look whether each client needs a prompt. Heartbeats do not touch this table, and
         #: a closed connection leaves it at the next look.
         self._prompts: LeaseTable[ConnectionId] = LeaseTable(timer)
-        #: What is left of a lease at the prompt. A punctual heartbeat has come well before.
+        #: The time that a client has to answer a prompt. A punctual heartbeat comes well before.
         self._answer_ms = (self._lease_ms - context.knobs.heartbeat_ms) * 2 // 3
         #: Heartbeats received so far, for metrics.
         self.count = 0
