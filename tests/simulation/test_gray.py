@@ -227,8 +227,10 @@ def test_a_closed_shard_leaves_the_users_of_the_others_certain() -> None:
         site.power_off(machine)
     held[0].vanish()  # It waits for its shard, ahead of the others.
     site.run(S)
-    assert site.reports(tabs, 25 * S + 75 * S + 5 * S)
-    assert [alice.machine.status(one).certain for one in ABSENT] == [s in others for s in SHARDS]
+    shown, wanted = [], [shard in others for shard in SHARDS]
+    site.after(44 * S, lambda: shown.extend(alice.machine.status(one).certain for one in ABSENT))
+    assert site.reports(tabs, 25 * S + 75 * S + 5 * S)  # They may have moved to a lost machine.
+    assert shown == wanted == [alice.machine.status(one).certain for one in ABSENT]
     assert site.reports(site.tabs(0, others))
 
 

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from presence_actors.config import FOREVER_MS
+from presence_actors.core.gateway import GatewayMachine
 from presence_actors.lab.sim.cluster.network import Cut, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis
@@ -32,6 +33,8 @@ __all__ = ["Swarm"]
 
 
 _MESSAGES_MAX: Final = 5
+#: A gateway that was sick is ready this long after its probation.
+_READY_MS: Final = 5_000
 
 
 #: An invariant, and one of its checkers with its arguments.
@@ -69,7 +72,7 @@ class Swarm(Scenario):
             yield from self._finish_changes()
         yield from self._sync_core()
         self._heal()
-        yield from self._until(self.world.elapsed_ms + self.plan.quiet_ms)
+        yield from self._rest()
 
     def check_step(self) -> Violation | None:
         """Observe the world, and run the checkers of each step."""
@@ -96,6 +99,22 @@ class Swarm(Scenario):
     def _until(self, end_ms: int) -> Iterator[int]:
         while self.world.elapsed_ms < end_ms:
             yield min(STEP_MS, end_ms - self.world.elapsed_ms)
+
+    def _rest(self) -> Iterator[int]:
+        """Let the core converge. As in the promise, a sick gateway's fault ends once it is steady.
+
+        If that takes longer than promised, the run ends there, and I23 fails.
+        """
+        world, plan = self.world, self.plan
+        steady_ms = world.elapsed_ms + 2 * plan.knobs.relapse_ms + _READY_MS
+        end_ms = world.elapsed_ms + plan.quiet_ms
+        while world.elapsed_ms < end_ms:
+            yield min(STEP_MS, end_ms - world.elapsed_ms)
+            core = (world.processes[name].machine for name in self.scene.core)
+            if any(isinstance(one, GatewayMachine) and one.unready == "unsteady" for one in core):
+                if world.elapsed_ms > steady_ms:
+                    return
+                end_ms = world.elapsed_ms + plan.quiet_ms
 
     def _change(self, change: Change) -> None:
         self.log(f"! {change}")
