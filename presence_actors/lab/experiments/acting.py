@@ -4,47 +4,72 @@ Each site has such an app. It *acts* when a user whom it has seen present become
 a mark, and undoes that when it sees her present again. It ignores all doubt.
 
 The measures follow those for failure detectors in Chen, Toueg and Aguilera, "On the Quality of
-Service of Failure Detectors" (2002): mistakes, their duration, and the time to detect.
+Service of Failure Detectors" (2002): the rate of mistakes, their duration, and the time to detect.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Sequence
 from statistics import fmean
+from typing import Final, TypeVar
 
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.schedule import Schedule, Status
-from presence_actors.lab.experiments.truth import Period, Span, Truth, View
+from presence_actors.lab.experiments.truth import Period, Span, Truth, View, overlap_ms
 
-__all__ = ["measure_app"]
+__all__ = ["measure_app", "quantile"]
+
+_HOUR_MS: Final = 3_600_000
+_Number = TypeVar("_Number", int, float)
 
 
 def measure_app(
     experiment: Experiment, schedule: Schedule, truths: list[Truth], views: list[list[View]]
-) -> dict[str, float | None]:
-    """Return the app's measures, by their keys in `MEASURES`."""
-    during = range(schedule.fault_ms, experiment.warm_up_ms + experiment.duration_ms)
+) -> tuple[dict[str, float | None], list[int | None]]:
+    """Return the app's measures by their keys, and the wait of each site for each leave.
+
+    The leaves follow from the schedule, so they are the same for all systems.
+    """
+    during = range(schedule.fault_ms, experiment.fault_end_ms)
+    exposed = Span(schedule.fault_ms, schedule.end_ms)
     stood_s: list[float] = []
-    waits_ms: list[int | None] = []
+    waits: list[tuple[Period, int | None]] = []
+    present_ms = leaves = 0
     for truth, sites in zip(truths, views, strict=True):
+        own = [leave for leave in _leaves(truth) if leave.start_ms in during]
+        leaves += len(own)
+        present = (Span(*one[:2]) for one in truth.periods if one.status is not Status.OFFLINE)
+        present_ms += len(sites) * sum(overlap_ms(span, exposed) for span in present)
         for view in sites:
             actions = list(_actions(view))
             wrong = [one for one in actions if _is_wrong(one, truth)]
             stood_s += [_stood_ms(one, truth) / 1_000 for one in wrong]
-            waits_ms += [
-                _wait_ms(leave, actions, truth)
-                for leave in _leaves(truth)
-                # An app that has wrongly acted before the leave neither waits for it nor misses it.
-                if leave.start_ms in during and not _covers(wrong, leave.start_ms)
+            # An app that has wrongly acted before the leave need not wait.
+            waits += [
+                (leave, 0 if _covers(wrong, leave.start_ms) else _wait_ms(leave, actions, truth))
+                for leave in own
             ]
-    reported_s = [wait_ms / 1_000 for wait_ms in waits_ms if wait_ms is not None]
-    return {
+    reported_s = sorted(wait_ms / 1_000 for _, wait_ms in waits if wait_ms is not None)
+    unaware_ms = [one.end_ms - one.start_ms if wait is None else wait for one, wait in waits]
+    measures = {
         "wrong_actions": len(stood_s),
         "wrong_action_s": fmean(stood_s) if stood_s else None,
+        "mistake_rate": len(stood_s) * _HOUR_MS / present_ms if present_ms else None,
+        "leaves": leaves,
+        "wait_s": fmean(unaware_ms) / 1_000 if waits else None,
         "leave_s": fmean(reported_s) if reported_s else None,
+        "median_leave_s": quantile(reported_s, 0.5),
+        "p90_leave_s": quantile(reported_s, 0.9),
         "longest_leave_s": max(reported_s, default=None),
-        "unreported_share": 100 * waits_ms.count(None) / len(waits_ms) if waits_ms else None,
+        "unreported_share": 100 * (1 - len(reported_s) / len(waits)) if waits else None,
     }
+    return measures, [wait_ms for _, wait_ms in waits]
+
+
+def quantile(ordered: Sequence[_Number], share: float) -> _Number | None:
+    """Return the least value that this share of the values does not exceed."""
+    return ordered[math.ceil(share * len(ordered)) - 1] if ordered else None
 
 
 def _actions(view: View) -> Iterator[Span]:

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from presence_actors.lab.experiments.acting import measure_app
+from presence_actors.lab.experiments.acting import measure_app, quantile
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.results import (
     PHASES,
@@ -42,6 +42,7 @@ from presence_actors.lab.experiments.schedule import (
     site_name,
     user_name,
 )
+from presence_actors.lab.experiments.service import held_back, measure_service
 from presence_actors.lab.experiments.truth import (
     Period,
     Span,
@@ -140,6 +141,8 @@ def _of_present(belief: Belief, wrong: Span, truth: Truth) -> Iterator[Mistake]:
 
 # Rules.
 
+#: The promise allows this long after a machine has returned.
+_SETTLED_MS: Final = 120_000
 _DID: Final = {
     Verb.SIGN_IN: "signed in",
     Verb.SIGN_OFF: "signed off",
@@ -204,15 +207,20 @@ def _violations(
         Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + 2 * experiment.fresh_ms)
         for fault in schedule.faults
     ]
+    starting = [
+        Span(fault.end_ms, fault.end_ms + _SETTLED_MS)
+        for fault in schedule.faults
+        if fault.kind.stops_site and fault.end_ms is not None
+    ]
     for mistake in sorted(mistakes, key=lambda mistake: mistake.span):
         if mistake.kind is Kind.FALSE_OFFLINE:
             yield _Violation(Rule.FALSE_OFFLINE, mistake.belief, mistake)
             continue
         if mistake.kind is Kind.GHOST and mistake.age_ms > experiment.ghost_limit_ms:
             yield _Violation(Rule.GHOST, mistake.belief, mistake)
-        if without(mistake.span, excused):
+        if without(mistake.span, excused + starting):
             yield _Violation(Rule.LOST_UPDATE, mistake.belief, mistake)
-    if schedule.heal_ms is not None:
+    if schedule.heal_ms is not None and all(one.end_ms <= schedule.end_ms for one in starting):
         last = [view.beliefs[-1] for sites in views for view in sites]
         for belief in last:
             if belief.shown.is_doubt:
@@ -295,9 +303,9 @@ def latency_of(
             phase = PHASES[sum(action.at_ms >= start for start in starts)]
             waits[phase] += [
                 _wait_ms(period, view)
-                for site, view in enumerate(sites)
+                for view in sites
                 # A site that shows the new status beforehand has missed an earlier change.
-                if site not in period.sites
+                if view.site not in period.sites
                 and view.shown_at(max(0, action.at_ms - 1)) != period.status
             ]
     return {phase: _latency(found) for phase, found in waits.items()}
@@ -311,12 +319,8 @@ def _wait_ms(period: Period, view: View) -> int | None:
 
 def _latency(waits: list[int | None]) -> Latency:
     shown = sorted(wait for wait in waits if wait is not None)
-
-    def quantile(share: float) -> int | None:
-        return shown[math.ceil(share * len(shown)) - 1] if shown else None
-
-    missed = len(waits) - len(shown)
-    return Latency(shown=len(shown), missed=missed, p50_ms=quantile(0.5), p99_ms=quantile(0.99))
+    missed, p50_ms, p99_ms = len(waits) - len(shown), quantile(shown, 0.5), quantile(shown, 0.99)
+    return Latency(shown=len(shown), missed=missed, p50_ms=p50_ms, p99_ms=p99_ms)
 
 
 def bytes_until(history: History, times_ms: Sequence[int]) -> npt.NDArray[np.int64]:
@@ -343,7 +347,7 @@ def series_of(
     """Return the run over time."""
     step_ms = TRAFFIC_STEP_MS * -(-schedule.end_ms // (_STEPS_MAX * TRAFFIC_STEP_MS))
     times = range(0, schedule.end_ms + 1, step_ms)
-    sites = schedule.watched_sites
+    sites = range(len(schedule.watched_sites))
 
     def until(moments: Iterable[int]) -> np.ndarray:
         return np.searchsorted(sorted(moments), times, side="right")
@@ -388,21 +392,21 @@ _Measures = dict[str, float | None]
 def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunResult:
     """Return the verdict and the measures of a run."""
     truths, views = truths_of(experiment, schedule), views_of(schedule, history)
-    every = [
-        mistake
-        for truth, sites in zip(truths, views, strict=True)
-        for view in sites
-        for mistake in mistakes_in(view, truth)
-    ]
+    every = broken = _mistakes(truths, views)
+    # The measures are alike for all systems, but the rules hold only as far as the promise goes.
+    if excused := held_back(experiment, schedule, history):
+        broken = _mistakes(truths_of(experiment, schedule, excused), views)
     # A marked mistake is counted. It breaks no rule, and its time is that of a doubt.
     marked = [mistake for mistake in every if mistake.belief.shown.is_doubt]
     mistakes = [mistake for mistake in every if not mistake.belief.shown.is_doubt]
-    findings = findings_of(experiment, schedule, views, mistakes, history.bulk_lost)
+    broken = [mistake for mistake in broken if not mistake.belief.shown.is_doubt]
+    findings = findings_of(experiment, schedule, views, broken, history.bulk_lost)
     heal_ms = schedule.heal_ms
     agreement = [] if heal_ms is None else agreement_of(heal_ms, truths, views)
     during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
-    measures = (
-        measure_app(experiment, schedule, truths, views)
+    measures, waits_ms = measure_app(experiment, schedule, truths, views)
+    measures |= (
+        measure_service(experiment, schedule, history)
         | _repair(schedule, history, agreement)
         | _offlines(mistakes, marked)
         | _errors(mistakes, findings)
@@ -419,9 +423,19 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunRe
         measures={key: value and round(value, 3) for key, value in measures.items()},
         changed_users=len(acted),
         agreement_ms=agreement,
+        waits_ms=waits_ms,
         latency=latency_of(schedule, truths, views),
         series=series_of(schedule, history, truths, views, mistakes),
     )
+
+
+def _mistakes(truths: list[Truth], views: list[list[View]]) -> list[Mistake]:
+    return [
+        mistake
+        for truth, sites in zip(truths, views, strict=True)
+        for view in sites
+        for mistake in mistakes_in(view, truth)
+    ]
 
 
 def _repair(schedule: Schedule, history: History, agreement_ms: list[int]) -> _Measures:

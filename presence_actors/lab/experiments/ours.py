@@ -13,11 +13,14 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, ZoneId
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
+from presence_actors.lab.experiments.definition import Strategy
 from presence_actors.lab.experiments.schedule import (
     Belief,
+    DeviceKey,
     Form,
     Layout,
     Schedule,
+    Served,
     SiteFault,
     SiteFaultKind,
     Status,
@@ -27,6 +30,7 @@ from presence_actors.lab.experiments.schedule import (
 
 __all__ = [
     "Recorder",
+    "Route",
     "cluster_config",
     "gateway_of",
     "impaired_pairs",
@@ -54,13 +58,15 @@ _WHY_OFFLINE: Final[dict[str | None, str]] = {
 
 def zones_of(layout: Layout) -> tuple[ZoneId, ...]:
     """Return the zones of a layout. The others join the first."""
-    count = layout.sites if layout.form is Form.ZONES else 1
+    count = layout.sites if layout.form is Form.ZONES else layout.zones
     return tuple(ZoneId(site_name(site)) for site in range(count))
 
 
 def cluster_config(layout: Layout, knobs: Knobs, zone: str = "a") -> ClusterConfig:
-    """Return the shape and settings of one zone. Every worker has a replica of every shard."""
-    count = layout.nodes if layout.form is Form.ZONES else layout.sites
+    """Return the shape and settings of one zone."""
+    count = layout.nodes * layout.zone_size
+    if layout.form is Form.MACHINES:
+        return ClusterConfig(zone=zone, nodes=count, replicas=min(2, count), knobs=knobs)
     if layout.form is Form.GATEWAYS:
         return ClusterConfig(zone=zone, workers=count, gateways=count, replicas=count, knobs=knobs)
     return ClusterConfig(zone=zone, nodes=count, replicas=count, knobs=knobs)
@@ -68,11 +74,9 @@ def cluster_config(layout: Layout, knobs: Knobs, zone: str = "a") -> ClusterConf
 
 def processes_of(layout: Layout, site: int) -> list[NodeName]:
     """Return the gateways and workers of a site. A separate worker N counts to site N."""
-    if layout.form is Form.ZONES:
-        zone, indices = site_name(site), range(layout.nodes)
-    else:
-        zone, indices = site_name(0), range(site, site + 1)
-    return [NodeName(f"{zone}/{role}{index}") for index in indices for role in "gw"]
+    zone, place = divmod(site, layout.zone_size)
+    indices = range(place * layout.nodes, (place + 1) * layout.nodes)
+    return [NodeName(f"{site_name(zone)}/{role}{index}") for index in indices for role in "gw"]
 
 
 def gateway_of(layout: Layout, site: int, user: int = 0) -> NodeName:
@@ -120,18 +124,49 @@ def read_status(frame: StatusFrame) -> tuple[Status, str]:
     return _PRESENT[frame.status], "the newest entry that had reached the replica had this status"
 
 
-class Recorder:
-    """Collects the changes in what the sites' watchers show.
+class Route:
+    """Leads the connections of one device to sites, by the rule that holds for every system.
 
-    Before `start`, it only tracks the watchers' state.
+    A device stays at its site through a lost connection, since the schedule decides when it notices
+    a dead server. Once it has been sent away, each new connection goes to the next site.
     """
 
-    def __init__(self, schedule: Schedule) -> None:
+    def __init__(self, schedule: Schedule, site: int) -> None:
+        self._schedule, self.site = schedule, site
+        self._is_searching = False
+
+    def move(self, site: int) -> None:
+        """Follow an action of the schedule."""
+        self.site, self._is_searching = site, False
+
+    def note_sent_away(self) -> None:
+        """Take note that a server has refused the device, or told it to leave."""
+        self._is_searching = not self._schedule.pinned
+
+    def dial(self) -> int:
+        """Return the site of a new connection."""
+        self.site = (self.site + self._is_searching) % self._schedule.layout.sites
+        return self.site
+
+
+class Recorder:
+    """Collects the changes in what the sites' watchers show, and in which devices are served.
+
+    Before `start`, it only tracks their state.
+    """
+
+    def __init__(self, schedule: Schedule, strategy: Strategy | None = None) -> None:
         self.beliefs: list[Belief] = []
+        self.service: list[Served] = []
+        self._acts_on_goodbye = strategy is Strategy.OURS_GOODBYE
         self._numbers = {user_name(user): user for user in range(len(schedule.initial))}
         self._initial = [Status.OFFLINE if at is None else Status.ONLINE for at in schedule.initial]
         #: By site and user.
-        self._shown = [[Status.DOUBT] * len(self._initial) for _ in schedule.watched_sites]
+        self._shown = {site: [Status.DOUBT] * len(self._initial) for site in schedule.watched_sites}
+        self._closed: set[int] = set()
+        self._served: set[DeviceKey] = set()
+        #: The (site, user) whose app has seen her present, and has not acted since.
+        self._present: set[tuple[int, int]] = set()
         self._is_started = False
 
     @property
@@ -142,30 +177,56 @@ class Recorder:
     @property
     def shows_initial(self) -> bool:
         """Whether every site shows the schedule's initial state."""
-        return all(shown == self._initial for shown in self._shown)
+        return all(shown == self._initial for shown in self._shown.values())
 
     def start(self) -> None:
         """Begin to record, with all that differs from the initial state."""
         self._is_started = True
         self.beliefs += [
             Belief(0, site, user, shown, "the site did not show the initial users")
-            for site, users in enumerate(self._shown)
+            for site, users in self._shown.items()
             for user, shown in enumerate(users)
             if shown is not self._initial[user]
         ]
+        self.service += [Served(0, *key, is_served=True) for key in sorted(self._served)]
+
+    def close(self, at_ms: int, site: int) -> None:
+        """End the watcher of a lost site. Until `open`, the site can tell nothing."""
+        for user in self._numbers.values():
+            self.note_shown(at_ms, site, user, Status.DOUBT, "the site was down")
+        self._closed.add(site)
+
+    def open(self, site: int) -> None:
+        """Record a site again, for a new watcher."""
+        self._closed.discard(site)
 
     def note(self, at_ms: int, site: int, frame: StatusFrame) -> None:
         """Record a status that a site's watcher shows, if it is a change."""
-        self.note_shown(at_ms, site, self._numbers[frame.user], *read_status(frame))
+        user, (shown, why) = self._numbers[frame.user], read_status(frame)
+        is_goodbye = shown.is_offline and frame.reason == LeaveReason.LEFT
+        if self._acts_on_goodbye and is_goodbye and (site, user) in self._present:
+            self.note_shown(at_ms, site, user, Status.OFFLINE, "the app acted on a goodbye")
+        self.note_shown(at_ms, site, user, shown, why)
 
     def note_shown(self, at_ms: int, site: int, user: int, shown: Status, why: str) -> None:
-        """Like `note`, for a watcher of any system."""
-        if shown is not self._shown[site][user]:
-            self._shown[site][user] = shown
-            if self._is_started:
-                self.beliefs.append(Belief(at_ms, site, user, shown, why))
+        """Like `note`, for a watcher of any system. A site that is not watched is ignored."""
+        if site not in self._shown or site in self._closed or shown is self._shown[site][user]:
+            return
+        self._shown[site][user] = shown
+        if shown is Status.OFFLINE:
+            self._present.discard((site, user))
+        elif not shown.is_doubt:
+            self._present.add((site, user))
+        if self._is_started:
+            self.beliefs.append(Belief(at_ms, site, user, shown, why))
 
     def note_all(self, at_ms: int, site: int, statuses: Mapping[str, StatusFrame]) -> None:
         """Record a watcher's whole state, as after a change of its connection."""
         for frame in statuses.values():
             self.note(at_ms, site, frame)
+
+    def note_served(self, at_ms: int, key: DeviceKey, *, is_served: bool) -> None:
+        """Record that a server has accepted a device, or that the device has lost it."""
+        (self._served.add if is_served else self._served.discard)(key)
+        if self._is_started:
+            self.service.append(Served(at_ms, *key, is_served))

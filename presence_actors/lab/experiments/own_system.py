@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -24,15 +25,19 @@ class OwnSystem(NamedTuple):
     given: str
     path: Path
     sha256: str
+    #: They precede `serve` and `drive`.
+    arguments: tuple[str, ...] = ()
 
 
 def own_systems(experiment: Experiment, taken: Iterable[str]) -> list[OwnSystem]:
     """Return the adapters, or raise `UsageError` if one cannot run or has a label in `taken`."""
     found, labels = [], set(taken)
     for text in experiment.systems:
-        named = re.fullmatch(r"([^=/]*[^=/ ]) *= *(.+)", text)
-        label, given = named.groups() if named else (Path(text).stem, text)
-        require_free_label(label, labels, given)
+        named = re.fullmatch(r"((?:(?! -)[^=/])*[^=/ ]) *= *(.+)", text)
+        command = named[2] if named else text
+        given, *arguments = _words(command)
+        label = named[1] if named else " ".join([Path(given).stem, *arguments])
+        require_free_label(label, labels, command)
         labels.add(label)
         path = Path(given).expanduser().resolve()
         try:
@@ -42,5 +47,15 @@ def own_systems(experiment: Experiment, taken: Iterable[str]) -> list[OwnSystem]
             raise UsageError(f"the adapter {given} cannot be read ({error.strerror})") from error
         if not os.access(path, os.X_OK):
             raise UsageError(f"the adapter {given} is not executable", remedy="run chmod +x on it")
-        found.append(OwnSystem(label, given, path, sha256))
+        found.append(OwnSystem(label, given, path, sha256, tuple(arguments)))
     return found
+
+
+def _words(command: str) -> list[str]:
+    """Split a command as a shell would, unless all of it names a file."""
+    if os.path.isfile(os.path.expanduser(command)):  # noqa: PTH111, PTH113  # these never raise
+        return [command]
+    try:
+        return shlex.split(command) or [command]
+    except ValueError as error:
+        raise UsageError(f"the adapter {command} cannot be read ({error})") from error

@@ -4,7 +4,9 @@ A field can be added with a default. Any other change needs a new `REPORT_VERSIO
 all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
 and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from files, no failures
 and no trace. Version 3 has no real systems and no `APP_MEASURES`, and its `longest_ghost_s` counts
-from the leave. A report of any version may lack `right_share`, which `read_report` then derives.
+from the leave. Version 4 has no `SERVICE_MEASURES`, no `waits_ms` and only five `APP_MEASURES`,
+which leave out a user's leave at a site that had acted wrongly on her. A report of any version may
+lack `right_share`, which `read_report` then derives.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import statistics
 from collections.abc import Iterable
 from enum import StrEnum
 from math import comb
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -32,6 +34,7 @@ __all__ = [
     "OFFLINE_COUNTS",
     "PHASES",
     "REPORT_VERSION",
+    "SERVICE_MEASURES",
     "Estimate",
     "Failure",
     "Finding",
@@ -44,6 +47,7 @@ __all__ = [
     "Rule",
     "RunResult",
     "Series",
+    "Sweep",
     "TraceFacts",
     "Verdict",
     "estimate",
@@ -53,7 +57,7 @@ __all__ = [
 ]
 
 
-REPORT_VERSION: Final = 4
+REPORT_VERSION: Final = 5
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
@@ -81,7 +85,7 @@ class Rule(StrEnum):
 
 
 class Measure(msgspec.Struct, frozen=True):
-    """Explains one of a run's measures. Less is better for all but `right_share`."""
+    """Explains one of a run's measures. Less is better, except for what is right or served."""
 
     title: str
     #: "s", "B", "%" or "" for a count.
@@ -96,9 +100,25 @@ APP_MEASURES: Final = {
     "wrong_action_s": Measure(
         "They stand for", "s", "The mean time until a wrong action was undone, or the user left"
     ),
-    "leave_s": Measure(
-        "Leave to offline", "s", "The mean time from a leave during the fault to a certain offline"
+    "mistake_rate": Measure(
+        "Mistakes per hour",
+        "",
+        "Wrong actions for each hour in which one site watched one present user, from the fault on",
     ),
+    "leaves": Measure(
+        "Leaves", "", "The leaves during the fault, which are the same for all systems"
+    ),
+    "wait_s": Measure(
+        "Wait",
+        "s",
+        "The mean time from a leave until the app acted. One that was never reported counts until "
+        "the user returned or the run ended",
+    ),
+    "leave_s": Measure(
+        "Leave to offline", "s", "The mean time from a leave to a certain offline, if there was one"
+    ),
+    "median_leave_s": Measure("Median leave", "s", "Half of those times were no longer"),
+    "p90_leave_s": Measure("9 of 10 leaves", "s", "Nine in ten of those times were no longer"),
     "longest_leave_s": Measure("Slowest leave", "s", "The longest time to a certain offline"),
     "unreported_share": Measure(
         "Never reported",
@@ -107,49 +127,72 @@ APP_MEASURES: Final = {
         "returned or the run ended",
     ),
 }
-MEASURES: Final = APP_MEASURES | {
-    "agree_s": Measure(
-        "Time to agree", "s", "From the heal until every site has shown every user's true status"
+SERVICE_MEASURES: Final = {
+    "logins": Measure("Logins", "", "The sign-ins during the fault"),
+    "served_share": Measure(
+        "Logins served", "%", "Of those, the share that a server accepted within the time `fresh`"
     ),
-    "false_offlines": Measure(
-        "False offlines",
-        "",
-        "Leaves that a site reported without a mark, for a user who had stayed",
+    "unserved_s": Measure(
+        "Without service", "s", "The mean time during the fault in which a device had no server"
     ),
-    "marked_false_offlines": Measure(
-        "Marked false offlines", "", "Such leaves with a mark of doubt, which break no rule"
-    ),
-    "missed_arrivals": Measure(
-        "Missed arrivals",
-        "",
-        "Other times that a site showed a present user as offline without a mark, as after a "
-        "sign-in behind a cut",
-    ),
-    "marked_missed_arrivals": Measure(
-        "Marked missed arrivals", "", "Such times with a mark of doubt"
-    ),
-    "ghosts": Measure("Ghosts", "", "Times that a site kept showing a user who had left"),
-    "longest_ghost_s": Measure("Longest ghost", "s", "The longest time for which one was shown"),
-    "lost_updates": Measure(
-        "Lost updates", "", "Outdated statuses that a site showed while the network was whole"
-    ),
-    "right_share": Measure(
-        "Right and certain",
-        "%",
-        "Of what sites showed during the fault, the share that was right and had no mark",
-    ),
-    "wrong_share": Measure(
-        "Wrong", "%", "Of what sites showed during the fault, the share that was wrong and unmarked"
-    ),
-    "doubt_share": Measure(
-        "In doubt", "%", "Of what sites showed during the fault, the share marked as uncertain"
-    ),
-    "events_per_change": Measure(
-        "Events per change", "", "Changes at a watcher, marks of doubt included, per true change"
-    ),
-    "repair_bytes": Measure("Repair", "B", "Bytes between sites from the heal until they agree"),
-    "steady_bytes_per_s": Measure("Steady traffic", "B", "Bytes per second before the fault"),
 }
+MEASURES: Final = (
+    APP_MEASURES
+    | SERVICE_MEASURES
+    | {
+        "agree_s": Measure(
+            "Time to agree",
+            "s",
+            "From the heal until every site has shown every user's true status",
+        ),
+        "false_offlines": Measure(
+            "False offlines",
+            "",
+            "Leaves that a site reported without a mark, for a user who had stayed",
+        ),
+        "marked_false_offlines": Measure(
+            "Marked false offlines", "", "Such leaves with a mark of doubt, which break no rule"
+        ),
+        "missed_arrivals": Measure(
+            "Missed arrivals",
+            "",
+            "Other times that a site showed a present user as offline without a mark, as after a "
+            "sign-in behind a cut",
+        ),
+        "marked_missed_arrivals": Measure(
+            "Marked missed arrivals", "", "Such times with a mark of doubt"
+        ),
+        "ghosts": Measure("Ghosts", "", "Times that a site kept showing a user who had left"),
+        "longest_ghost_s": Measure(
+            "Longest ghost", "s", "The longest time for which one was shown"
+        ),
+        "lost_updates": Measure(
+            "Lost updates", "", "Outdated statuses that a site showed while the network was whole"
+        ),
+        "right_share": Measure(
+            "Right and certain",
+            "%",
+            "Of what sites showed during the fault, the share that was right and had no mark",
+        ),
+        "wrong_share": Measure(
+            "Wrong",
+            "%",
+            "Of what sites showed during the fault, the share that was wrong and unmarked",
+        ),
+        "doubt_share": Measure(
+            "In doubt", "%", "Of what sites showed during the fault, the share marked as uncertain"
+        ),
+        "events_per_change": Measure(
+            "Events per change",
+            "",
+            "Changes at a watcher, marks of doubt included, per true change",
+        ),
+        "repair_bytes": Measure(
+            "Repair", "B", "Bytes between sites from the heal until they agree"
+        ),
+        "steady_bytes_per_s": Measure("Steady traffic", "B", "Bytes per second before the fault"),
+    }
+)
 
 #: The measures that count how often a present user was shown offline, as (unmarked, marked).
 OFFLINE_COUNTS: Final = (
@@ -217,6 +260,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True):
     #: Milliseconds from the heal until the sites agreed on 0, 1, ... 100 % of the users. It ends
     #: early if they never agreed on all, and is empty if there was no heal.
     agreement_ms: list[int]
+    #: For each leave and each watched site, the time until the app acted, or None if it never did.
+    waits_ms: list[int | None] | None = None
     #: By `PHASES`.
     latency: dict[str, Latency]
     #: Only in an outcome's first run.
@@ -254,8 +299,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def shown_verdict(self) -> Verdict | None:
-        """The verdict of ours. The rules state our promise, which no other strategy has made."""
-        return self.verdict if self.strategy is Strategy.OURS else None
+        """The verdict of ours. The rules state our promise, which no other has made."""
+        return self.verdict if self.strategy in (Strategy.OURS, Strategy.OURS_QUICK) else None
 
     def median(self, key: str) -> float | None:
         """Return the median of a measure, if there is one."""
@@ -336,15 +381,17 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     outcomes: list[Outcome]
     failures: list[Failure] = []
     trace: TraceFacts | None = None
+    #: The faults as an experiment's file would have them. Empty before version 5.
+    lines: tuple[str, ...] = ()
 
     @property
-    def watched_sites(self) -> range:
+    def watched_sites(self) -> list[int]:
         """The sites whose watchers were judged."""
         return watched_sites(self.layout, self.faults)
 
 
 class Recording(msgspec.Struct, frozen=True, kw_only=True):
-    """All that the judge needs of a run on real processes, which no seed can repeat."""
+    """All that the judge needs of a run."""
 
     version: int = REPORT_VERSION
     experiment: Experiment
@@ -352,22 +399,39 @@ class Recording(msgspec.Struct, frozen=True, kw_only=True):
     history: History
 
 
+class Sweep(NamedTuple):
+    """The reports of experiments that differ in one value."""
+
+    #: The parameter, such as "duration", or the line of a fault with "…" in place of the value.
+    name: str
+    #: {the value as the user wrote it: its report}, in the user's order.
+    reports: dict[str, Report]
+    #: The line that repeats all of them.
+    command: str
+
+
 _RIGHT_SHARE_MIN: Final = 10
+_SERVED_SHARE_MIN: Final = 50
 
 
 def says_too_little(outcome: Outcome) -> bool:
-    """Return whether it reported no leave, or was right and certain in under a tenth of answers."""
+    """Return whether it reported no leave, was hardly ever right and certain, or refused most."""
     reports_none = bool(outcome.median("unreported_share")) and outcome.median("leave_s") is None
-    return reports_none or (outcome.median("right_share") or 0) < _RIGHT_SHARE_MIN
+    served = outcome.median("served_share")
+    refuses = served is not None and served < _SERVED_SHARE_MIN
+    return reports_none or refuses or (outcome.median("right_share") or 0) < _RIGHT_SHARE_MIN
 
 
 def ranked(outcomes: Iterable[Outcome]) -> list[Outcome]:
     """Order by wrong actions, then by the wait. Silence causes no wrong action, and comes last."""
 
     def rank(one: Outcome) -> tuple[float, ...]:
+        unreported = one.median("unreported_share") or 0
         if says_too_little(one):
-            return 1, one.median("unreported_share") or 0, -(one.median("right_share") or 0)
-        return 0, one.median("wrong_actions") or 0, one.median("leave_s") or 0
+            return 1, unreported, -(one.median("right_share") or 0)
+        # Earlier reports have no wait over all leaves.
+        waits = (one.median("wait_s") or 0, unreported, one.median("leave_s") or 0)
+        return 0, one.median("wrong_actions") or 0, *waits
 
     return sorted(outcomes, key=rank)
 

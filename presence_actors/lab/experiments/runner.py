@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, pairwise
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,6 +22,7 @@ from presence_actors.lab.experiments.own_strategy import OwnStrategy
 from presence_actors.lab.experiments.own_system import OwnSystem
 from presence_actors.lab.experiments.results import (
     MEASURES,
+    Estimate,
     Failure,
     Outcome,
     Provenance,
@@ -39,11 +40,19 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 from presence_actors.lab.experiments.strategies import variants
-from presence_actors.lab.experiments.topologies import topology_named
+from presence_actors.lab.experiments.topologies import lines_of, topology_named
 from presence_actors.lab.experiments.trace import Excerpt
 from presence_actors.lab.experiments.workload import draw_schedule
 
-__all__ = ["Finished", "Trial", "report_of", "run_trial", "trials_of", "why_left_out"]
+__all__ = [
+    "Finished",
+    "Trial",
+    "judged_again",
+    "report_of",
+    "run_trial",
+    "trials_of",
+    "why_left_out",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,15 +82,15 @@ class Finished(NamedTuple):
     trial: Trial
     run: RunResult | Failure
     timings: dict[str, float]
-    #: Only of a run on real processes.
+    #: None after a failure.
     recording: Recording | None = None
+    #: What a real system says that it is.
+    version: str = ""
 
 
 def why_left_out(experiment: Experiment) -> str | None:
     """Return why this machine cannot run an experiment on its target, or None if it can."""
-    if experiment.on is Target.SIM or not (
-        experiment.systems or Strategy.OURS in experiment.strategies
-    ):
+    if not (experiment.systems or (experiment.ours and experiment.on is not Target.SIM)):
         return None
     from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
 
@@ -95,7 +104,7 @@ def trials_of(
     systems: Sequence[OwnSystem] = (),
 ) -> list[Trial]:
     """Return the trials of an experiment with the files that it names, by strategy and seed."""
-    contenders = [_ours(experiment.on)] if Strategy.OURS in experiment.strategies else []
+    contenders = [_ours(one, experiment.on) for one in experiment.ours]
     contenders += map(_system, systems)
     contenders += [
         _Contender(one.label, one.strategy, one.description, Target.SIM, one.play)
@@ -108,25 +117,31 @@ def trials_of(
     return [Trial(experiment, one, seed, excerpt) for one in contenders for seed in seeds]
 
 
-def _ours(on: Target) -> _Contender:
-    description = (
-        "presence-actors: replicas gossip deltas, a resumed session has a greater epoch, "
-        "and the users of a silent server are marked as uncertain."
-    )
-    if on is Target.SIM:
-        return _Contender("ours", Strategy.OURS, description, on, simulated.play)
-    from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
+_OURS: Final = {
+    Strategy.OURS: "presence-actors: replicas gossip deltas, a resumed session has a greater "
+    "epoch, and the users of a silent server are marked as uncertain.",
+    Strategy.OURS_QUICK: "presence-actors with its preset of quick times.",
+    Strategy.OURS_GOODBYE: "presence-actors, with an app that acts on a goodbye despite a mark.",
+}
 
-    return _Contender("ours", Strategy.OURS, description, on, real.play)
+
+def _ours(strategy: Strategy, on: Target) -> _Contender:
+    play = simulated.play
+    if on is not Target.SIM:
+        from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
+
+        play = real.play
+    return _Contender(
+        strategy.value, strategy, _OURS[strategy], on, partial(play, strategy=strategy)
+    )
 
 
 def _system(system: OwnSystem) -> _Contender:
     from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
 
-    description = f"A real system, through {system.given}."
-    return _Contender(
-        system.label, None, description, Target.HOSTS, partial(real.play_system, system.path)
-    )
+    description = f"A real system, through {' '.join([system.given, *system.arguments])}."
+    play = partial(real.play_system, system.path, arguments=system.arguments)
+    return _Contender(system.label, None, description, Target.HOSTS, play)
 
 
 def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> Finished:
@@ -152,7 +167,7 @@ def run_trial(trial: Trial, progress: Progress = lambda _step, _done: None) -> F
     if trial.seed != trial.experiment.seed:
         run = msgspec.structs.replace(run, series=None)
     recording = Recording(experiment=trial.experiment, schedule=schedule, history=history)
-    return Finished(trial, run, timings, None if trial.contender.on is Target.SIM else recording)
+    return Finished(trial, run, timings, recording, history.version)
 
 
 def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
@@ -176,6 +191,7 @@ def report_of(finished: Sequence[Finished], provenance: Provenance) -> Report:
         outcomes=[one for one in results if isinstance(one, Outcome)],
         failures=[one for one in results if isinstance(one, Failure)],
         trace=excerpt.facts if excerpt else None,
+        lines=lines_of(experiment),
     )
 
 
@@ -185,15 +201,33 @@ def _outcome(finished: list[Finished]) -> Outcome | Failure:
         if isinstance(one.run, Failure):
             return one.run
         runs.append(one.run)
-    verdicts = {run.verdict for run in runs}
-    by_priority = (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN)
-    version = finished[0].recording and finished[0].recording.history.version
+    version = finished[0].version
     return Outcome(
         label=contender.label,
         strategy=contender.strategy,
         description=f"{version}. " * bool(version) + contender.description,
         on=contender.on,
-        verdict=next(verdict for verdict in by_priority if verdict in verdicts),
-        estimates={key: estimate(run.measures[key] for run in runs) for key in MEASURES},
+        verdict=_verdict(runs),
+        estimates=_estimates(runs),
         runs=runs,
+    )
+
+
+def _verdict(runs: list[RunResult]) -> Verdict:
+    verdicts = {run.verdict for run in runs}
+    return next(one for one in (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN) if one in verdicts)
+
+
+def _estimates(runs: list[RunResult]) -> dict[str, Estimate | None]:
+    return {key: estimate(run.measures[key] for run in runs) for key in MEASURES}
+
+
+def judged_again(
+    outcome: Outcome, experiment: Experiment, recordings: Iterable[Recording]
+) -> Outcome:
+    """Return an outcome as today's judge sees its histories, by the rules of `experiment`."""
+    first, *others = (judge(experiment, one.schedule, one.history) for one in recordings)
+    runs = [first, *(msgspec.structs.replace(run, series=None) for run in others)]
+    return msgspec.structs.replace(
+        outcome, verdict=_verdict(runs), estimates=_estimates(runs), runs=runs
     )

@@ -21,6 +21,7 @@ __all__ = [
     "TRAFFIC_STEP_MS",
     "Action",
     "Belief",
+    "DeviceKey",
     "FellBehind",
     "Form",
     "History",
@@ -28,9 +29,11 @@ __all__ = [
     "Link",
     "Progress",
     "Schedule",
+    "Served",
     "SiteFault",
     "SiteFaultKind",
     "Status",
+    "Stranded",
     "StrategyFailed",
     "Verb",
     "site_name",
@@ -40,6 +43,8 @@ __all__ = [
 
 #: (sending site, receiving site).
 Link = tuple[int, int]
+#: (user, 0 for her first device or 1 for her second).
+DeviceKey = tuple[int, int]
 
 
 class Status(IntEnum):
@@ -66,9 +71,14 @@ class Status(IntEnum):
         """Whether an app that ignores marks shows the user as offline."""
         return self in (Status.OFFLINE, Status.MARKED_OFFLINE)
 
+    @property
+    def rank(self) -> int:
+        """Of a user's devices, the one with the highest rank gives her true status."""
+        return (Status.OFFLINE, Status.AWAY, Status.ONLINE, Status.DND).index(self)
+
 
 class Form(StrEnum):
-    """What a site is in our service. In each form, every site or worker has every shard."""
+    """What a site is in our service. Except as `MACHINES`, every worker has every shard."""
 
     #: Site 0 is zone `a`, site 1 is zone `b`, and so on.
     ZONES = "zones"
@@ -76,6 +86,8 @@ class Form(StrEnum):
     NODES = "nodes"
     #: Site N is gateway N of one zone, which has as many separate workers.
     GATEWAYS = "gateways"
+    #: A site is a machine with one node. Neighbours form zones, with the default of two replicas.
+    MACHINES = "machines"
 
 
 class Layout(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,10 +97,17 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     form: Form
     #: The nodes of each zone, if sites are zones. User U connects to node U modulo this number.
     nodes: int = 1
+    #: The number of zones, if sites are machines. It divides the number of sites.
+    zones: int = 1
+
+    @property
+    def zone_size(self) -> int:
+        """The number of sites in one zone."""
+        return 1 if self.form is Form.ZONES else self.sites // self.zones
 
 
 class SiteFaultKind(StrEnum):
-    """What a fault does to its links."""
+    """What a fault does to its links, or to its site."""
 
     #: Drops everything silently.
     CUT = "cut"
@@ -102,17 +121,24 @@ class SiteFaultKind(StrEnum):
     CLIENT_CUT = "client-cut"
     #: Kills every process on the machine of `site`. Its kernel closes their connections.
     KILL = "kill"
-    #: The same, but nobody is told. Neither fault has links or an end.
+    #: The same, but nobody is told. At the end of either fault, the site starts with its disk.
     POWER_OFF = "power-off"
+    #: Suspends every process on the machine of `site`. Its kernel keeps their connections.
+    PAUSE = "pause"
 
     @property
     def is_loss_of_site(self) -> bool:
-        """Whether the fault ends a site. That is always the last one, and it has no watcher."""
+        """Whether the fault ends the processes of a site, and with them its watcher."""
         return self in (SiteFaultKind.KILL, SiteFaultKind.POWER_OFF)
+
+    @property
+    def stops_site(self) -> bool:
+        """Whether the fault needs a machine. It then has no links."""
+        return self.is_loss_of_site or self is SiteFaultKind.PAUSE
 
 
 class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One impairment, for one span of time. No two faults affect a link at once."""
+    """One impairment, for one span of time. No two faults affect a link, or a site, at once."""
 
     kind: SiteFaultKind
     start_ms: int
@@ -124,7 +150,7 @@ class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Verb(StrEnum):
-    """What a user does. A user has one device at a time."""
+    """What a user does with one of her devices."""
 
     #: Starts a new session at `site`, as `online`.
     SIGN_IN = "sign-in"
@@ -138,15 +164,35 @@ class Verb(StrEnum):
     MOVE = "move"
 
 
-class Action(msgspec.Struct, frozen=True, array_like=True):
+class Action(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """One step of the workload."""
 
     at_ms: int
     user: int
     verb: Verb
-    #: The user's site and status after the action. A user who leaves keeps the site.
+    #: The device's site and status after the action. A device that leaves keeps the site.
     site: int
     status: Status
+    device: int = 0
+
+    @property
+    def key(self) -> DeviceKey:
+        """Identifies the device."""
+        return self.user, self.device
+
+
+class Stranded(msgspec.Struct, frozen=True, array_like=True):
+    """A span in which a device stays at a stopped site."""
+
+    start_ms: int
+    end_ms: int
+    user: int
+    device: int
+
+    @property
+    def key(self) -> DeviceKey:
+        """Identifies the device."""
+        return self.user, self.device
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,15 +205,19 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     faults: tuple[SiteFault, ...]
     end_ms: int
     #: The site at which each live user is `online` at time 0, or None if the user is offline.
+    #: That is her first device. A second one signs in by an action.
     initial: tuple[int | None, ...]
     #: The number of further users. They take the next numbers, and user U is `online` at site U
     #: modulo the number of sites throughout.
     bulk_users: int
     #: In order of time.
     actions: tuple[Action, ...]
+    stranded: tuple[Stranded, ...] = ()
+    #: Whether a device stays at a site that sends it away. Otherwise it tries one after the other.
+    pinned: bool = False
 
     @property
-    def watched_sites(self) -> range:
+    def watched_sites(self) -> list[int]:
         """The sites whose watchers are judged."""
         return watched_sites(self.layout, self.faults)
 
@@ -183,13 +233,14 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         return max(ends) if len(ends) == len(self.faults) else None
 
 
-def watched_sites(layout: Layout, faults: Sequence[SiteFault]) -> range:
-    """Return the sites that outlast these faults."""
-    return range(layout.sites - any(fault.kind.is_loss_of_site for fault in faults))
+def watched_sites(layout: Layout, faults: Sequence[SiteFault]) -> list[int]:
+    """Return the sites that outlast these faults, or return from them."""
+    lost = {fault.site for fault in faults if fault.kind.is_loss_of_site and fault.end_ms is None}
+    return [site for site in range(layout.sites) if site not in lost]
 
 
 def site_name(site: int) -> str:
-    """Return the letter of a site, which is also the name of its zone."""
+    """Return the letter of a site."""
     return ascii_lowercase[site]
 
 
@@ -221,6 +272,15 @@ class Belief(msgspec.Struct, frozen=True, gc=False):
     why: str
 
 
+class Served(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A server has accepted a device, or the device has lost it. After a sign-in it has none."""
+
+    at_ms: int
+    user: int
+    device: int
+    is_served: bool
+
+
 class History(msgspec.Struct, frozen=True, kw_only=True):
     """The output of one run of one strategy."""
 
@@ -236,6 +296,10 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     bulk_lost: int = 0
     #: What a real system says that it is.
     version: str = ""
+    #: In order of time; None if the system does not report it.
+    service: list[Served] | None = None
+    #: Only of ours: how long it promises to wait for a device that has lost its server.
+    patience_ms: int | None = None
 
 
 class FellBehind(Unavailable):

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment
+from presence_actors.lab.experiments.fault_lines import SITES_MAX
 from presence_actors.lab.experiments.results import TraceFacts
 from presence_actors.lab.experiments.schedule import site_name
-from presence_actors.lab.experiments.topologies import SITES_MAX
 from presence_actors.lab.experiments.trace_table import BYTES_MAX, Row, Table, read_table
 from presence_actors.lab.experiments.trace_times import Time, Times, is_time_of_day
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import NamedTuple
+from itertools import permutations
+from typing import Final, NamedTuple
 
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.schedule import (
     Action,
     Belief,
+    DeviceKey,
     History,
     Schedule,
     SiteFaultKind,
@@ -21,6 +23,8 @@ from presence_actors.lab.experiments.schedule import (
 __all__ = ["Period", "Span", "Truth", "View", "overlap_ms", "truths_of", "views_of", "without"]
 
 # The truth.
+
+_TRUE: Final = [status for status in Status if not status.is_doubt]
 
 
 class Span(NamedTuple):
@@ -54,6 +58,8 @@ class Truth:
     #: present, so any status is accepted.
     cut_off: list[Span]
     fresh_ms: int
+    #: If the user has two devices, the truth of each.
+    devices: tuple[Truth, ...] = ()
 
     def index_at(self, at_ms: int) -> int:
         """Return the index of the period at a time."""
@@ -69,6 +75,16 @@ class Truth:
 
     def accepted(self, status: Status) -> list[Span]:
         """Return the spans in which a site may show a status."""
+        if self.devices:
+            # A site's news of the two devices may differ in age.
+            lower = [one for one in _TRUE if one.rank <= status.rank]
+            return [
+                Span(max(one.start_ms, two.start_ms), min(one.end_ms, two.end_ms))
+                for deciding, other in permutations(self.devices)
+                for two in [span for below in lower for span in other.accepted(below)]
+                for one in deciding.accepted(status)
+                if overlap_ms(one, two)
+            ]
         ends = [period.evident_ms for period in self.periods[1:]] + [self.periods[-1].end_ms]
         return self.cut_off + [
             Span(period.start_ms, end_ms + self.fresh_ms)
@@ -82,30 +98,46 @@ class Truth:
         return all(period.status is not Status.OFFLINE for period in periods)
 
 
-def truths_of(experiment: Experiment, schedule: Schedule) -> list[Truth]:
-    """Return the truth of each live user. The last period includes the run's last moment."""
+def truths_of(
+    experiment: Experiment,
+    schedule: Schedule,
+    excused: Mapping[DeviceKey, list[Span]] | None = None,
+) -> list[Truth]:
+    """Return the truth of each live user. The last period includes the run's last moment.
+
+    In its `excused` spans, a device counts as one without a network.
+    """
     actions: list[list[Action]] = [[] for _ in schedule.initial]
     for action in schedule.actions:
         actions[action.user].append(action)
-    grace_ms = experiment.knobs.grace_connection_ms
-    return [
-        Truth(
-            user,
-            _periods(site, actions[user], grace_ms, schedule.end_ms + 1),
-            _cut_off(site, actions[user], schedule, experiment.fresh_ms),
-            experiment.fresh_ms,
-        )
-        for user, site in enumerate(schedule.initial)
-    ]
+    grace_ms, fresh_ms = experiment.knobs.grace_connection_ms, experiment.fresh_ms
+
+    def of_device(user: int, device: int) -> Truth:
+        site = None if device else schedule.initial[user]
+        own = [action for action in actions[user] if action.device == device]
+        cut_off = _cut_off(site, own, schedule, fresh_ms) + (excused or {}).get((user, device), [])
+        return Truth(user, _periods(site, own, grace_ms, schedule.end_ms + 1), cut_off, fresh_ms)
+
+    def of_user(user: int) -> Truth:
+        if not any(action.device for action in actions[user]):
+            return of_device(user, 0)
+        first, second = of_device(user, 0), of_device(user, 1)
+        periods = _periods(schedule.initial[user], actions[user], grace_ms, schedule.end_ms + 1)
+        return Truth(user, periods, first.cut_off + second.cut_off, fresh_ms, (first, second))
+
+    return [of_user(user) for user in range(len(schedule.initial))]
 
 
 def _periods(site: int | None, actions: list[Action], grace_ms: int, end_ms: int) -> list[Period]:
     periods = [Period(0, end_ms, Status.OFFLINE if site is None else Status.ONLINE, None, 0)]
+    statuses, evident_ms = {0: periods[0].status}, {}
     for action in actions:
-        if action.status is not periods[-1].status:
+        statuses[action.device] = action.status
+        evident_ms[action.device] = action.at_ms + (grace_ms if action.verb is Verb.CRASH else 0)
+        status = max(statuses.values(), key=lambda one: one.rank)
+        if status is not periods[-1].status:
             periods[-1] = periods[-1]._replace(end_ms=action.at_ms)
-            evident_ms = action.at_ms + (grace_ms if action.verb is Verb.CRASH else 0)
-            periods.append(Period(action.at_ms, end_ms, action.status, action, evident_ms))
+            periods.append(Period(action.at_ms, end_ms, status, action, max(evident_ms.values())))
         periods[-1] = periods[-1]._replace(sites=(*periods[-1].sites, action.site))
     return periods
 
@@ -153,6 +185,11 @@ class View:
     beliefs: list[Belief]
     end_ms: int
 
+    @property
+    def site(self) -> int:
+        """The site of the watcher."""
+        return self.beliefs[0].site
+
     def index_at(self, at_ms: int) -> int:
         """Return the index of the belief at a time."""
         return bisect_right(self.beliefs, at_ms, key=lambda belief: belief.at_ms) - 1
@@ -173,7 +210,7 @@ class View:
 
 
 def views_of(schedule: Schedule, history: History) -> list[list[View]]:
-    """Return the views of each live user, by site."""
+    """Return the views of each live user, in the order of the watched sites."""
 
     def initial(user: int, site: int) -> View:
         shown = Status.OFFLINE if schedule.initial[user] is None else Status.ONLINE
@@ -181,9 +218,10 @@ def views_of(schedule: Schedule, history: History) -> list[list[View]]:
         return View([Belief(0, site, user, shown, why)], schedule.end_ms + 1)
 
     sites = schedule.watched_sites
+    positions = {site: position for position, site in enumerate(sites)}
     views = [[initial(user, site) for site in sites] for user in range(len(schedule.initial))]
     for belief in history.beliefs:
-        beliefs = views[belief.user][belief.site].beliefs
+        beliefs = views[belief.user][positions[belief.site]].beliefs
         if belief.at_ms == 0:
             beliefs[0] = belief
         elif belief.at_ms <= schedule.end_ms and belief.shown is not beliefs[-1].shown:

@@ -10,9 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from msgspec.structs import replace
-
 from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.losses import Journey
 from presence_actors.lab.experiments.schedule import (
     Action,
     Schedule,
@@ -21,7 +20,7 @@ from presence_actors.lab.experiments.schedule import (
     Status,
     Verb,
 )
-from presence_actors.lab.experiments.topologies import layout_of, topology_named
+from presence_actors.lab.experiments.topologies import faults_of, layout_of
 from presence_actors.lab.experiments.trace import Excerpt, Visit, merged
 
 __all__ = ["draw_schedule"]
@@ -34,9 +33,6 @@ _SIGN_OFFS: Final = 0.3
 _AROUND_MOVE_MS: Final = 400
 #: The least time between two draws of a user's action.
 _PAUSE_MS: Final = 2_000
-#: Of the devices at a lost site, this share never returns. The others move within these times.
-_VANISHING: Final = 0.25
-_NOTICED_MS: Final = (1_000, 5_000)
 _PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
 
 
@@ -49,64 +45,59 @@ def draw_schedule(experiment: Experiment, seed: int, excerpt: Excerpt | None = N
     """
     layout = layout_of(experiment.check())
     sites = range(layout.sites)
-    faults = topology_named(experiment.topology).faults(experiment, sites)
-    end_ms = experiment.end_ms
+    faults, end_ms = faults_of(experiment), experiment.end_ms
     cuts = [fault for fault in faults if fault.kind is SiteFaultKind.CLIENT_CUT]
     users: Sequence[_User | _TracedUser]
+    seconds: list[_User | None] = []
     if excerpt is None:
-        users = [
+        users = drawn = [
             _User(experiment, Random(f"{seed}/{user}"), user, sites, cuts)
             for user in range(experiment.live_users)
         ]
+        seconds = [_second_device(experiment, seed, one, sites, cuts) for one in drawn]
     else:
         users = [
             _TracedUser(experiment, visits, user, sites, cuts, excerpt.facts.sites)
             for user, visits in enumerate(_live_users(experiment, seed, excerpt))
         ]
     initial = tuple(user.site if user.status is Status.ONLINE else None for user in users)
-    by_user = [list(user.act(end_ms)) for user in users]
-    if faults[0].kind.is_loss_of_site:
-        by_user = [
-            _with_loss(faults[0], user, initial[user], own, Random(f"{seed}/{user}/loss"))
-            for user, own in enumerate(by_user)
-        ]
-    actions = [action for own in by_user for action in own if action.at_ms < end_ms]
+    stops = [fault for fault in faults if fault.kind.stops_site]
+    journeys = []
+    for one in (*users, *filter(None, seconds)):
+        status = Status.OFFLINE if one.device else one.status
+        first = Action(0, one.user, Verb.SIGN_IN, one.site, status, one.device)
+        random = Random(f"{seed}/{one.user}/loss" + "/second" * one.device)
+        journeys.append(Journey(experiment, sites, stops, first, list(one.act(end_ms)), random))
+    actions = [action for journey in journeys for action in journey.actions]
     skew_ms = experiment.skew_ms
     return Schedule(
         seed=seed,
         layout=layout,
         clocks_ms=tuple(skew_ms // 2 - skew_ms * site // sites[-1] for site in sites),
-        faults=tuple(faults),
+        faults=faults,
         end_ms=end_ms,
         initial=initial,
         bulk_users=experiment.users - experiment.live_users,
         actions=tuple(sorted(actions, key=lambda action: (action.at_ms, action.user))),
+        stranded=tuple(one for journey in journeys for one in journey.stranded),
+        pinned=experiment.pinned,
     )
 
 
-def _with_loss(
-    fault: SiteFault, user: int, first_site: int | None, actions: list[Action], random: Random
-) -> list[Action]:
-    """Return a user's actions if a site is lost. Its devices move to another, or vanish with it."""
-    refuge = random.randrange(fault.site or 1)
-    before = [one for one in actions if one.at_ms < fault.start_ms]
-    after = [
-        replace(one, site=refuge) if one.site == fault.site else one
-        for one in actions[len(before) :]
-    ]
-    site, status = (before[-1].site, before[-1].status) if before else (first_site, Status.ONLINE)
-    if site is None or site != fault.site or status is Status.OFFLINE:
-        return before + after
-    least_ms, most_ms = _NOTICED_MS
-    if random.random() < _VANISHING:
-        return [*before, Action(fault.start_ms + least_ms, user, Verb.CRASH, site, Status.OFFLINE)]
-    at_ms = fault.start_ms + random.randint(least_ms, most_ms)
-    later = (replace(one, at_ms=one.at_ms + most_ms + _PAUSE_MS) for one in after)
-    return [*before, Action(at_ms, user, Verb.MOVE, refuge, status), *later]
+def _second_device(
+    experiment: Experiment, seed: int, first: _User, sites: range, cuts: Sequence[SiteFault]
+) -> _User | None:
+    """Return a user's second device, which starts at another site, if she has one."""
+    random = Random(f"{seed}/{first.user}/second")
+    if random.random() >= experiment.second_devices:
+        return None
+    second = _User(experiment, random, first.user, sites, cuts, device=1)
+    second.site = random.choice([site for site in sites if site != first.site])
+    return second
 
 
 class _User:
-    """Draws the actions of one user."""
+    """Draws the actions of one device of a user."""
 
     def __init__(
         self,
@@ -115,10 +106,11 @@ class _User:
         user: int,
         sites: range,
         client_cuts: Sequence[SiteFault],
+        device: int = 0,
     ) -> None:
         self._experiment = experiment
         self._random = random
-        self._user = user
+        self.user, self.device = user, device
         self._sites = sites
         self._client_cuts = client_cuts
         self.site = user % len(sites)
@@ -127,12 +119,18 @@ class _User:
     def act(self, end_ms: int) -> Iterator[Action]:
         """Yield the actions. The last one leaves every site time to show it before `end_ms`."""
         experiment, random = self._experiment, self._random
+        at_ms = int(random.random() * _PAUSE_MS)
+        if self.device and self.status is Status.ONLINE:
+            # Only first devices are connected before the run.
+            self.status, at_ms = Status.OFFLINE, at_ms + 1
+            if not self._is_cut_off(self.site, at_ms):
+                yield from self._do(Verb.SIGN_IN, self.site, at_ms)
+                at_ms += _PAUSE_MS
         if not experiment.actions:
             return
         last_ms = end_ms - experiment.fresh_ms - _PAUSE_MS
         grace_ms = experiment.knobs.grace_connection_ms
         gap_ms = 60_000 / experiment.actions - _PAUSE_MS
-        at_ms = int(random.random() * _PAUSE_MS)
         while (at_ms := at_ms + int(random.expovariate(1) * gap_ms)) < last_ms:
             verb, site = self._choose()
             is_late_crash = verb is Verb.CRASH and at_ms + grace_ms > last_ms
@@ -185,7 +183,7 @@ class _User:
 
     def _step(self, at_ms: int, verb: Verb, site: int, status: Status) -> Action:
         self.site, self.status = site, status
-        return Action(at_ms, self._user, verb, site, status)
+        return Action(at_ms, self.user, verb, site, status, self.device)
 
 
 def _live_users(experiment: Experiment, seed: int, excerpt: Excerpt) -> list[list[Visit]]:
@@ -210,7 +208,7 @@ class _TracedUser:
         client_cuts: Sequence[SiteFault],
         numbers: Mapping[str, int],
     ) -> None:
-        self._user = user
+        self.user, self.device = user, 0
         self._sites = {visit.site: numbers.get(visit.site, user) % len(sites) for visit in visits}
 
         def postponed(at_ms: int, site: str) -> int:
@@ -234,7 +232,7 @@ class _TracedUser:
         for visit in self._visits:
             site = self._sites[visit.site]
             if 0 < visit.start_ms < end_ms:
-                yield Action(visit.start_ms, self._user, Verb.SIGN_IN, site, Status.ONLINE)
+                yield Action(visit.start_ms, self.user, Verb.SIGN_IN, site, Status.ONLINE)
             if visit.end_ms < end_ms:
                 verb = Verb.CRASH if visit.is_crash else Verb.SIGN_OFF
-                yield Action(visit.end_ms, self._user, verb, site, Status.OFFLINE)
+                yield Action(visit.end_ms, self.user, verb, site, Status.OFFLINE)

@@ -1,4 +1,4 @@
-"""`presence experiment`: runs a partition experiment, and lists and compares experiments.
+"""`presence experiment`: runs or sweeps an experiment, and lists, compares and judges them.
 
 `parameters` reads flags and files, `running` runs the trials and writes the reports, and `printing`
 shows the results on the terminal.
@@ -6,7 +6,7 @@ shows the results on the terminal.
 
 import inspect
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
@@ -18,17 +18,25 @@ from presence_actors.lab.experiments.command.parameters import (
     PARAMETERS,
     Parameter,
     experiment_of,
+    in_file,
     read_file,
     read_flags,
+    sweep_of,
 )
-from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.fault_lines import BadLine
+
+if TYPE_CHECKING:
+    from presence_actors.lab.experiments.command.running import Output
+
+_RULES: Final = ("fresh_ms", "ghost_limit_ms")
 
 _What = Annotated[
     list[str],
     typer.Argument(
         metavar="WHAT",
-        help="A topology, a TOML file, `all` for every topology, `list` to explain them, or "
-        "`compare A B` with the folders of reports.",
+        help="A TOML file, a topology, `custom` with --fault, `all` for every topology, or "
+        "`list` to explain them. With reports: `compare A B`, or `judge A` to judge it again. "
+        "A list in place of a value sweeps it, as in --for 30s,60s.",
         show_default=False,
     ),
 ]
@@ -45,6 +53,7 @@ _Jobs = Annotated[
     ),
 ]
 _Plots = Annotated[bool, typer.Option(help="Draw the plots, which takes most of a short run.")]
+_Histories = Annotated[bool, typer.Option(help="Keep what each run's watchers showed.")]
 _Knob = Annotated[
     list[str] | None,
     typer.Option(
@@ -80,6 +89,7 @@ def experiment(
     out: _Out = None,
     jobs: _Jobs = None,
     plots: _Plots = True,
+    histories: _Histories = True,
     knob: _Knob = None,
     **flags: object,
 ) -> None:
@@ -88,7 +98,8 @@ def experiment(
     from presence_actors.lab.experiments.topologies import TOPOLOGIES
 
     first, *rest = what
-    has_parameters = bool(knob or jobs or not plots) or any(flags.values())
+    has_parameters = bool(knob or jobs or not plots or not histories) or any(flags.values())
+    output = running.Output(out, jobs, plots=plots, histories=histories)
     match first.lower():
         case "list":
             if rest or out or has_parameters:
@@ -101,25 +112,57 @@ def experiment(
                     remedy="run `presence experiment compare FOLDER FOLDER`",
                 )
             running.compare([Path(path) for path in rest], out)
+        case "judge":
+            rules = read_flags(flags, ())
+            if len(rest) != 1 or knob or jobs or rules.keys() - {"settings", *_RULES}:
+                raise UsageError(
+                    "judge takes one report, and of the parameters only --fresh and --ghost-limit",
+                    remedy="run `presence experiment judge FOLDER`",
+                )
+            _require_no_list(rules | {"topology": "halves"}, "judge")
+            running.judge(
+                Path(rest[0]), {one: rules[one] for one in _RULES if one in rules}, output
+            )
         case "all" if not rest:
             typed = read_flags(flags, knob or ())
-            every = [experiment_of({"topology": name, **typed}) for name in TOPOLOGIES]
-            running.run_all(every, out, jobs, plots=plots)
+            _require_no_list(typed | {"topology": "halves"}, "all")
+            running.run_all(
+                [experiment_of({"topology": one, **typed}) for one in TOPOLOGIES], output
+            )
         case _:
-            name, one = _named(what, read_flags(flags, knob or ()))
-            running.run_one(one, name, out, jobs, plots=plots)
+            _run_named(what, read_flags(flags, knob or ()), output)
 
 
-def _named(what: list[str], typed: dict[str, Any]) -> tuple[str, Experiment]:
-    """Return the experiment of a topology or a file, and its name. Flags override the file."""
+def _require_no_list(fields: dict[str, Any], command: str) -> None:
+    if sweep := sweep_of(fields):
+        raise UsageError(f"{command} cannot sweep {sweep[0].name}", remedy="give one value")
+
+
+def _run_named(what: list[str], typed: dict[str, Any], output: "Output") -> None:
+    """Run the experiment of a topology or a file. Flags override the file."""
     from presence_actors.lab.experiments.topologies import topology_named
 
     path = Path(what[0])
     if not (path.suffix or len(path.parts) > 1 or path.is_file()):
         name = topology_named(" ".join(what)).name
-        return name, experiment_of({"topology": name, **typed})
+        _run_fields(name, {"topology": name, **typed}, output)
+        return
     if len(what) > 1:
         raise UsageError(f"{what[1]} follows the file", remedy="run one experiment at a time")
     fields = read_file(path)
     settings = fields["settings"] | typed["settings"]
-    return path.stem, experiment_of(fields | typed | {"settings": settings})
+    try:
+        _run_fields(path.stem, fields | typed | {"settings": settings}, output)
+    except BadLine as error:
+        if "faults" in typed or "faults" not in fields:
+            raise
+        raise in_file(error, path) from error
+
+
+def _run_fields(name: str, fields: dict[str, Any], output: "Output") -> None:
+    from presence_actors.lab.experiments.command import running
+
+    if sweep := sweep_of(fields):
+        running.run_sweep(*sweep, name, output)
+    else:
+        running.run_one(experiment_of(fields), name, output)

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import difflib
+import os
 import re
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from presence_actors.cli.options.table import SWITCH, Kind
 from presence_actors.cli.options.toml_file import KeyPath, plain_name, read_entries
-from presence_actors.cli.options.values import KNOB, knob_values, located
+from presence_actors.cli.options.values import located
 from presence_actors.cli.quantities import (
     parse_choice,
     parse_rate,
@@ -27,6 +28,7 @@ from presence_actors.cli.quantities import (
 from presence_actors.config import parse_knob
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import (
+    CUSTOM,
     DRAWN,
     USERS_MAX,
     Experiment,
@@ -34,25 +36,44 @@ from presence_actors.lab.experiments.definition import (
     StrategyFile,
     Target,
 )
+from presence_actors.lab.experiments.fault_lines import BadLine, read_faults, sites_named
 from presence_actors.lab.experiments.trace_table import ROLES
 from presence_actors.lab.experiments.trace_times import FORMATS
+from presence_actors.runtime.operator_files import decode_text
 
 __all__ = [
     "DEFAULTS",
     "PARAMETERS",
     "Parameter",
+    "Swept",
     "command_line",
     "experiment_of",
+    "in_file",
     "read_file",
     "read_flags",
+    "sweep_of",
 ]
 
-#: {field of `Experiment`: value}.
+#: {field of `Experiment`: value}. One value, or one of the settings, may be `Swept`.
 Fields = dict[str, Any]
 
 DEFAULTS: Final = Experiment(topology="")
 
 _SETTINGS: Final = ("settings", "knobs")
+#: Times or shares with commas between them, in the line of a fault.
+_LIST: Final = re.compile(r"\[?(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
+#: The shipped adapters once took their timeout from such a variable, and still accept it.
+_VARIABLES: Final = "RIVAL_"
+
+
+class Swept(NamedTuple):
+    """A list in place of a value."""
+
+    name: str
+    #: {text: value}.
+    values: dict[str, Any]
+    #: The flag and its texts, which give this list.
+    words: list[str]
 
 
 def _seed(name: str, text: str) -> int:
@@ -89,6 +110,37 @@ def _column(name: str, text: str) -> str:
     if not equals or role.lower() not in ROLES:
         raise ConfigError(name, text, f"must be ROLE=TITLE, with one of {', '.join(ROLES)}")
     return f"{role.lower()}={title}"
+
+
+def _notice(name: str, text: str) -> tuple[int, int]:
+    least, *most = re.split(r"-|\u2013|\.\.| to ", text, maxsplit=1)
+    return parse_span(name, least), parse_span(name, most[0] if most else least)
+
+
+def _notice_text(spans_ms: tuple[int, int]) -> str:
+    return "-".join(dict.fromkeys(map(span_text, spans_ms)))
+
+
+def _plain_lines(text: str) -> tuple[str, ...]:
+    parts = (part for line in text.splitlines() for part in line.partition("#")[0].split(";"))
+    return tuple(" ".join(part.split()) for part in parts if part.strip())
+
+
+def _lines(_name: str, text: str) -> tuple[str, ...] | Swept:
+    lines = _plain_lines(text)
+    lists = [(index, found) for index, line in enumerate(lines) for found in _LIST.finditer(line)]
+    if not lists:
+        return lines
+    index, found = lists[-1]
+    if len(lists) > 1:
+        raise BadLine(index, lines[index], "has a second list; sweep one value at a time")
+
+    def line_with(value: str) -> str:
+        return lines[index][: found.start()] + value + lines[index][found.end() :]
+
+    texts = [value.strip() for value in found[1].split(",")]
+    values = {one: (*lines[:index], line_with(one), *lines[index + 1 :]) for one in texts}
+    return Swept(line_with("…"), values, ["--faults", "; ".join(lines)])
 
 
 def _choice(among: type[StrEnum]) -> Kind:
@@ -148,7 +200,7 @@ class Parameter:
     @property
     def is_list(self) -> bool:
         """Whether it takes several values."""
-        return isinstance(getattr(DEFAULTS, self.field), tuple)
+        return bool(self.kind.flag_type == list[str])
 
     def text(self, experiment: Experiment) -> str:
         """Return its value in an experiment, as a flag takes it."""
@@ -156,20 +208,65 @@ class Parameter:
 
     def read(self, name: str, given: object) -> Any:  # noqa: ANN401  # by its kind
         """Return the value of a text, a number or a list. An error uses `name`."""
-        parts = given if isinstance(given, list) and self.is_list else [given]
-        text = ",".join(str(part).strip() for part in parts)
-        return self.kind.read(name, text if self.has_case else text.lower())
+        parts = [str(part).strip() for part in (given if isinstance(given, list) else [given])]
+        parts = parts if self.has_case else [part.lower() for part in parts]
+        if self.is_list:
+            return self.kind.read(name, ("\n" if self.field == "faults" else ",").join(parts))
+        if self.has_case or self.is_switch:  # Such a value cannot be swept.
+            return self.kind.read(name, str(given).strip())
+        found = _one_or_several(partial(self.kind.read, name), parts)
+        if not isinstance(found, dict):
+            return found
+        return Swept(self.name.replace("_", " "), found, [self.flags[0], ", ".join(found)])
+
+
+def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noqa: ANN401
+    """Return a value, or {text: value} for a list. A text such as 1,000 is one value."""
+    if len(parts) <= 1:
+        text = "".join(parts)
+        try:
+            return read(text)
+        except ConfigError:
+            parts = re.split(r",\s+" if re.search(r",\s", text) else ",", text.strip("[]"))
+            if len(parts) == 1 or not all(parts):
+                raise
+            try:
+                return {part: read(part) for part in parts}
+            except ConfigError as error:
+                raise ConfigError(error.knob, text, error.constraint) from None
+    return {part: read(part) for part in parts}
+
+
+def _setting(name: str, parts: list[str]) -> tuple[str, int | Swept]:
+    field, _ = parse_knob(name, "1s")
+    found = _one_or_several(lambda text: parse_knob(name, text)[1], parts)
+    if not isinstance(found, dict):
+        return field, found
+    return field, Swept(field.removesuffix("_ms"), found, ["--knob", f"{field}={','.join(found)}"])
 
 
 _RUN, _FAULT, _LOAD, _COMPARE, _JUDGE = "Run", "Fault", "Workload", "Strategies", "Judge"
 _TRACE = "Trace"
 
 PARAMETERS: Final = (
-    Parameter("on", _choice(Target), _RUN, "Virtual time, real actors, or network namespaces."),
+    Parameter(
+        "on",
+        _choice(Target),
+        _RUN,
+        "Where ours runs: in virtual time, as real actors, or in namespaces.",
+    ),
     Parameter("seed", Kind(str, _seed, "N"), _RUN, "Determines the users' actions."),
     Parameter("repeat", _COUNT, _RUN, "Runs, with consecutive seeds; gives medians."),
+    Parameter(
+        "faults",
+        Kind(list[str], _lines, "LINE;...", "; ".join),
+        _FAULT,
+        "The schedule of `custom`, such as '10s cut a | b for 30s'; repeatable.",
+        alias="fault",
+    ),
     Parameter("sites", _COUNT, _FAULT, "Number of sites; 0 for the topology's least."),
     Parameter("one_zone", SWITCH, _FAULT, "Make the sites nodes of one zone, and not zones."),
+    Parameter("zones", _COUNT, _FAULT, "Make the sites machines, and group them into zones."),
     Parameter("duration_ms", _SPAN, _FAULT, "Length of the fault.", alias="for"),
     Parameter("warm_up_ms", _SPAN, _FAULT, "Time before the fault."),
     Parameter("cool_down_ms", _SPAN, _FAULT, "Time after the heal."),
@@ -181,6 +278,14 @@ PARAMETERS: Final = (
     Parameter("actions", _RATE, _LOAD, "Actions of each user."),
     Parameter("moves", _SHARE, _LOAD, "Actions that move a device to another site."),
     Parameter("crashes", _SHARE, _LOAD, "Actions that end a session without a goodbye."),
+    Parameter("second_devices", _SHARE, _LOAD, "Users who have a second device."),
+    Parameter(
+        "notice_ms",
+        Kind(str, _notice, "TIME[-TIME]", _notice_text),
+        _LOAD,
+        "Time that a device takes to notice that its site has stopped.",
+    ),
+    Parameter("pinned", SWITCH, _LOAD, "A device that is sent away cannot reach another site."),
     Parameter(
         "trace",
         _text("FILE"),
@@ -215,7 +320,8 @@ PARAMETERS: Final = (
         "strategies",
         _several(Kind(str, _strategy), "NAME,..."),
         _COMPARE,
-        "Strategies to run. FILE.py:FUNCTION or LABEL=FILE.py:FUNCTION runs your own code.",
+        "Strategies to run; also ours-quick and ours-goodbye. FILE.py:FUNCTION or "
+        "LABEL=FILE.py:FUNCTION runs your own code.",
         alias="strategy",
         has_case=True,
     ),
@@ -223,8 +329,8 @@ PARAMETERS: Final = (
         "systems",
         _several(_text("ADAPTER"), "[LABEL=]ADAPTER"),
         _COMPARE,
-        "Executable that runs a real system; repeatable. Changes two defaults: --on hosts "
-        "--strategies ours. With --strategies '', it runs alone.",
+        "Executable that runs a real system, with its arguments; repeatable. Changes two defaults: "
+        "--on hosts --strategies ours. With --strategies '', it runs alone.",
         alias="system",
         has_case=True,
     ),
@@ -245,9 +351,36 @@ def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
     """
     given = [(_BY_NAME[name], value) for name, value in flags.items() if value not in (None, False)]
     fields = {one.field: one.read(one.flags[0], value) for one, value in given}
-    values = knob_values(knobs, form="name=duration, such as grace_connection=5s")
-    settings = {key.removeprefix(KNOB): one.value for key, one in values.items()}
+    settings = {}
+    for text in knobs:
+        name, equals, value = text.partition("=")
+        if not equals:
+            raise ConfigError("--knob", text, "must be name=duration, such as grace_connection=5s")
+        field, settings[field] = _setting(name, [value])
     return fields | {"settings": settings}
+
+
+def sweep_of(fields: Fields) -> tuple[Swept, dict[str, Experiment]] | None:
+    """Return the list among the fields, if there is one, and the experiment of each value.
+
+    Raises:
+        UsageError: There are two lists.
+    """
+    settings = fields["settings"]
+    lists = [one for one in (*fields.values(), *settings.values()) if isinstance(one, Swept)]
+    if not lists:
+        return None
+    if len(lists) > 1:
+        reason = f"both {lists[0].name!r} and {lists[1].name!r} are lists"
+        raise UsageError(reason, remedy="sweep one value at a time")
+
+    def put(value: object, into: Fields) -> Fields:
+        return {key: value if given is lists[0] else given for key, given in into.items()}
+
+    return lists[0], {
+        text: experiment_of(put(value, fields) | {"settings": put(value, settings)})
+        for text, value in lists[0].values.items()
+    }
 
 
 def experiment_of(fields: Fields) -> Experiment:
@@ -256,52 +389,88 @@ def experiment_of(fields: Fields) -> Experiment:
     Raises:
         UsageError: A field would have no effect with a trace, or without one.
     """
-    has_trace = bool(fields.get("trace"))
+    has_trace, lines = bool(fields.get("trace")), fields.get("faults", ())
     idle = DRAWN if has_trace else ("trace_from", "trace_speed", "trace_format", "trace_columns")
-    if given := [_BY_NAME[name].flags[0] for name in idle if name in fields]:
-        reason = f"{given[0]} has no effect {'with' if has_trace else 'without'} --trace"
-        raise UsageError(reason, remedy="leave it out")
+    _refuse(fields, idle, f"{'with' if has_trace else 'without'} --trace")
     defaults: Fields = {"users": USERS_MAX} if has_trace else {}
-    if _is_real(fields["topology"], fields.get("systems", ())):
+    faults = read_faults(lines, fields.get("sites") or sites_named(lines))
+    if faults and fields["topology"] == CUSTOM:
+        timed = ["duration_ms"] * all(fault.end_ms for fault in faults)
+        _refuse(
+            fields, ["warm_up_ms", "loss", "delay_ms", "period_ms", *timed], "with these faults"
+        )
+    if fields.get("systems") or _is_a_loss(fields["topology"]):
         defaults |= {"on": Target.HOSTS, "strategies": (Strategy.OURS,)}
+    if any(fault.kind.stops_site for fault in faults):
+        defaults["strategies"] = (Strategy.OURS,)
     return Experiment(**(defaults | fields))
 
 
-def _is_real(topology: str, systems: tuple[str, ...]) -> bool:
+def _refuse(fields: Fields, idle: Iterable[str], when: str) -> None:
+    if given := [_BY_NAME[one.removesuffix("_ms")].flags[0] for one in idle if one in fields]:
+        raise UsageError(f"{given[0]} has no effect {when}", remedy="leave it out")
+
+
+def _is_a_loss(topology: str) -> bool:
     from presence_actors.lab.experiments.topologies import LOSSES
 
-    return bool(systems) or topology in LOSSES
+    return topology in LOSSES
 
 
 def read_file(path: Path) -> Fields:
     """Return the fields that an experiment file sets.
 
     Raises:
-        PresenceError: The file cannot be read, has an unknown key or an invalid value, or names no
-            topology.
+        PresenceError: The file cannot be read, has an unknown key or an invalid value, or has
+            neither a topology nor faults.
     """
     fields: Fields = {}
-    settings: dict[str, int] = {}
+    settings: Fields = {}
     remedy = "give a file, or a topology of `presence experiment list`"
     for key_path, given, _, where in read_entries(path, "experiment file", remedy):
         is_setting = len(key_path) > 1 and plain_name(key_path[0]) in _SETTINGS
         into = settings if is_setting else fields
         try:
+            parts = [str(one).lower() for one in (given if isinstance(given, list) else [given])]
             field, value = (
-                parse_knob(plain_name(key_path[-1]), str(given).lower())
+                _setting(plain_name(key_path[-1]), parts)
                 if is_setting
                 else _read_entry(key_path, given)
             )
+        except BadLine as error:
+            raise in_file(error, path) from error
         except (ConfigError, UsageError) as error:
             raise located(where, error) from error
         if field in into:
             raise UsageError(f"{where}: {key_path[-1]} repeats an earlier key", remedy="remove one")
         into[field] = value
+    if "faults" in fields:
+        fields.setdefault("topology", CUSTOM)
     if "topology" not in fields:
-        raise UsageError(f"{path} names no topology", remedy='begin with topology = "halves"')
+        remedy = 'begin with topology = "halves", or with faults = ["10s cut a | b for 30s"]'
+        raise UsageError(f"{path} names no topology", remedy=remedy)
     if fields.get("trace"):
         fields["trace"] = str(path.parent / Path(fields["trace"]).expanduser())
     return fields | {"settings": settings}
+
+
+def in_file(error: BadLine, path: Path) -> ConfigError:
+    """Return the error of one of a file's faults, with the file's line in place of its number."""
+    entries = read_entries(path, "experiment file", "")
+    entry = next(one for one in entries if plain_name(one.key_path[-1]) in ("fault", "faults"))
+    given = entry.value if isinstance(entry.value, list) else [entry.value]
+    rows = [" ".join(row.lower().split()) for row in decode_text(path.read_bytes()).split("\n")]
+    # Each fault is looked for after the one before it, since two may be alike.
+    number, column = (entry.line or 1) - 1, 0
+    for text in _plain_lines("\n".join(map(str, given)).lower())[: error.index + 1]:
+        while (
+            number < len(rows) and (found := rows[number].partition("#")[0].find(text, column)) < 0
+        ):
+            number, column = number + 1, 0
+        if number == len(rows):
+            return ConfigError(f"{entry.where}: {error.knob}", error.value, error.constraint)
+        column = found + len(text)
+    return ConfigError(f"{path}, line {number + 1}: fault", error.value, error.constraint)
 
 
 def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
@@ -327,16 +496,32 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
     raise UsageError(f"{key_path[-1]} is not a parameter of an experiment", remedy=remedy)
 
 
-def command_line(experiment: Experiment) -> str:
-    """Return the command that runs an experiment again."""
-    words = ["presence", "experiment", experiment.topology]
+def command_line(experiment: Experiment, swept: Swept | None = None) -> str:
+    """Return the command that runs an experiment again, or the sweep that begins with it."""
     # These can have other defaults; see `experiment_of`.
     always = ["on", "seed", *["users"] * bool(experiment.trace)]
-    always += ["strategies"] * bool(experiment.systems)
+    always += ["strategies"] * bool(experiment.systems or _is_a_loss(experiment.topology))
+    given = []
     for one in PARAMETERS:
         is_default = getattr(experiment, one.field) == getattr(DEFAULTS, one.field)
         if one.field in always or not is_default:
-            words += [one.flags[0]] if one.is_switch else [one.flags[0], one.text(experiment)]
+            given.append([one.flags[0]] if one.is_switch else [one.flags[0], one.text(experiment)])
     for name, span_ms in sorted(experiment.settings.items()):
-        words += ["--knob", f"{name}={span_text(span_ms)}"]
-    return shlex.join(words)
+        given.append(["--knob", f"{name}={span_text(span_ms)}"])
+    if swept:
+        given = [*(one for one in given if _subject(one) != _subject(swept.words)), swept.words]
+    variables = sorted(os.environ.items()) if experiment.systems else []
+    prefix = (
+        f"{name}={shlex.quote(text)} " for name, text in variables if name.startswith(_VARIABLES)
+    )
+    words = [
+        "presence",
+        "experiment",
+        experiment.topology,
+        *(word for one in given for word in one),
+    ]
+    return "".join(prefix) + shlex.join(words)
+
+
+def _subject(words: list[str]) -> str:
+    return words[1].partition("=")[0] if words[0] == "--knob" else words[0]

@@ -353,3 +353,8 @@ def _main_findings(outcome: Outcome) -> list[Finding]:
 def _paragraph(text: str) -> None:
     width = min(shutil.get_terminal_size((_WIDTH_MAX, 0)).columns, _WIDTH_MAX)
     _out.print(textwrap.fill(clean(text), width, subsequent_indent="  ", break_on_hyphens=False))
+
+
+def print_sweep(sweep):
+    _print_apps(sweep.reports)
+    print(sweep.command)

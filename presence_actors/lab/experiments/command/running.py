@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib import metadata
 from itertools import count, islice
 from pathlib import Path
@@ -23,18 +23,26 @@ from presence_actors.cli.output import say, warn
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.bench.meters import commit_of, cores
 from presence_actors.lab.experiments.command import printing
-from presence_actors.lab.experiments.command.parameters import command_line
+from presence_actors.lab.experiments.command.parameters import Swept, command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress
-from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.definition import Experiment, Target
 from presence_actors.lab.experiments.own_strategy import OwnStrategy, own_strategies
 from presence_actors.lab.experiments.own_system import OwnSystem, own_systems
-from presence_actors.lab.experiments.report import pages
-from presence_actors.lab.experiments.report.files import read_report, write_recording
+from presence_actors.lab.experiments.report import pages, sweep_page
+from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.histories import read_recording, write_recording
 from presence_actors.lab.experiments.report.wording import code_of
-from presence_actors.lab.experiments.results import Provenance, Report, Verdict
+from presence_actors.lab.experiments.results import (
+    REPORT_VERSION,
+    Provenance,
+    Report,
+    Sweep,
+    Verdict,
+)
 from presence_actors.lab.experiments.runner import (
     Finished,
     Trial,
+    judged_again,
     report_of,
     run_trial,
     trials_of,
@@ -46,9 +54,18 @@ from presence_actors.lab.experiments.workload import draw_schedule
 from presence_actors.lab.process_pool import in_processes
 from presence_actors.runtime.gc_tuning import tune_collector
 
-__all__ = ["compare", "run_all", "run_one"]
+__all__ = ["Output", "compare", "judge", "run_all", "run_one", "run_sweep"]
 
 _PROJECT: Final = Path(__file__).parents[4]
+
+
+class Output(NamedTuple):
+    """The options that do not change a result."""
+
+    folder: Path | None
+    jobs: int | None
+    plots: bool
+    histories: bool
 
 
 class _Files(NamedTuple):
@@ -77,19 +94,13 @@ class _Files(NamedTuple):
         return {one.file.path: one.sha256 for one in self.own} | adapters | trace
 
 
-def run_one(
-    experiment: Experiment, name: str, out: Path | None, jobs: int | None, *, plots: bool
-) -> None:
+def run_one(experiment: Experiment, name: str, output: Output) -> None:
     """Run an experiment, write its report, and print its results."""
     began = time.monotonic()
-    files = _Files.read(experiment)
-    experiment = files.fit(experiment)
-    draw_schedule(experiment, experiment.seed)
-    if reason := why_left_out(experiment):
-        raise UsageError(f"{experiment.topology} is left out on {experiment.on}: {reason}")
+    prepared = _prepared(experiment)
     _prepare_machines(experiment)
-    with _folder(out, name) as folder:
-        ((report, timings),) = _run({folder: experiment}, files, jobs, plots=plots)
+    with _folder(output.folder, name) as folder:
+        ((report, timings),) = _run({folder: prepared}, output)
     if not report.outcomes:
         _exit_by_verdict([report])
     printing.print_report(report)
@@ -99,9 +110,61 @@ def run_one(
     _exit_by_verdict([report])
 
 
-def run_all(
-    experiments: Sequence[Experiment], out: Path | None, jobs: int | None, *, plots: bool
-) -> None:
+def _prepared(experiment: Experiment) -> tuple[Experiment, _Files]:
+    """Read an experiment's files, and raise all that can be known to keep it from running."""
+    files = _Files.read(experiment)
+    experiment = files.fit(experiment)
+    draw_schedule(experiment, experiment.seed)
+    if reason := why_left_out(experiment):
+        on = Target.HOSTS if experiment.systems else experiment.on
+        raise UsageError(f"{experiment.topology} is left out on {on}: {reason}")
+    return experiment, files
+
+
+def run_sweep(swept: Swept, experiments: dict[str, Experiment], name: str, output: Output) -> None:
+    """Run an experiment for each value, and join their results in one table and one plot."""
+    began = time.monotonic()
+    prepared = {text: _prepared(one) for text, one in experiments.items()}
+    for one in experiments.values():
+        _prepare_machines(one)
+    with _folder(output.folder, name) as folder:
+        folders = {folder / text.replace("/", "-per-"): one for text, one in prepared.items()}
+        # The plots of each value would take longer than most sweeps.
+        every = [report for report, _ in _run(folders, output._replace(plots=False))]
+        reports = {text: one for text, one in zip(prepared, every, strict=True) if one.outcomes}
+        if not reports:
+            _exit_by_verdict(every)
+        sweep = Sweep(swept.name, reports, command_line(every[0].experiment, swept))
+        sweep_page.write_sweep(sweep, folder, plots=output.plots)
+    printing.print_sweep(sweep)
+    say(f"Made by {code_of(every[0])}.")
+    say(f"Took {time.monotonic() - began:.0f} s.")
+    say(f"Report: {folder / 'sweep.html'}")
+    _exit_by_verdict(every)
+
+
+def judge(path: Path, rules: dict[str, int], output: Output) -> None:
+    """Judge the histories of a report again, and write a new report."""
+    source = path.parent if path.is_file() else path
+    report = read_report(path)
+    experiment = replace(report.experiment, **rules).check()
+    outcomes = [
+        judged_again(
+            one, experiment, (read_recording(source, one.label, run.seed) for run in one.runs)
+        )
+        for one in report.outcomes
+    ]
+    report = replace(report, version=REPORT_VERSION, experiment=experiment, outcomes=outcomes)
+    with _folder(
+        output.folder, f"{source.resolve().name.removeprefix('report-')}-judged"
+    ) as folder:
+        pages.write_report(report, folder, {}, plots=output.plots)
+    printing.print_report(report)
+    say(f"Report: {folder / 'report.html'}")
+    _exit_by_verdict([report])
+
+
+def run_all(experiments: Sequence[Experiment], output: Output) -> None:
     """Run one experiment per topology, and name those that cannot run."""
     began = time.monotonic()
     files = _Files.read(experiments[0])
@@ -111,16 +174,17 @@ def run_all(
     if len(left_out) == len(experiments):
         raise UsageError(f"every topology is left out: {reasons[experiments[0].topology]}")
     _prepare_machines(experiments[0])
-    with _folder(out, "all") as folder:
-        chosen = {folder / one.topology: one for one in experiments if one.topology not in left_out}
-        every = [report for report, _ in _run(chosen, files, jobs, plots=plots)]
+    with _folder(output.folder, "all") as folder:
+        chosen = [one for one in experiments if one.topology not in left_out]
+        ran = _run({folder / one.topology: (one, files) for one in chosen}, output)
+        every = [report for report, _ in ran]
         reports = [report for report in every if report.outcomes]
         if not reports:
             _exit_by_verdict(every)
         left_out |= {
             one.experiment.topology: "every strategy failed" for one in every if not one.outcomes
         }
-        pages.write_overview(reports, left_out, folder, plots=plots)
+        pages.write_overview(reports, left_out, folder, plots=output.plots)
     printing.print_matrix(reports, left_out)
     say(f"Made by {code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
@@ -147,9 +211,7 @@ def compare(paths: Sequence[Path], out: Path | None) -> None:
 
 def _prepare_machines(experiment: Experiment) -> None:
     """Get the right to make machines. The command may start anew, so call this first."""
-    if experiment.on is Target.HOSTS and (
-        experiment.systems or Strategy.OURS in experiment.strategies
-    ):
+    if experiment.systems or (experiment.on is Target.HOSTS and experiment.ours):
         from presence_actors.lab.experiments.real.network import become_root
 
         become_root()
@@ -187,40 +249,45 @@ def _folder(out: Path | None, name: str) -> Iterator[Path]:
 
 
 def _run(
-    experiments: dict[Path, Experiment], files: _Files, jobs: int | None, *, plots: bool
+    experiments: dict[Path, tuple[Experiment, _Files]], output: Output
 ) -> list[tuple[Report, dict[str, float]]]:
     """Run experiments, and write each report to its folder as soon as it is complete.
 
     A report in which every strategy failed is not written.
     """
     release, commit = metadata.version("presence-actors"), commit_of(_PROJECT) or ""
-    trials = {folder: trials_of(one, *files) for folder, one in experiments.items()}
+    trials = {folder: trials_of(one, *files) for folder, (one, files) in experiments.items()}
     every = [trial for some in trials.values() for trial in some]
     results = []
     with (
         TrialProgress(every) as progress,
-        _finished(every, _jobs(list(experiments.values()), jobs), progress) as finished,
+        _finished(
+            every, _jobs([one for one, _ in experiments.values()], output.jobs), progress
+        ) as finished,
     ):
-        for folder, experiment in experiments.items():
-            done = list(islice(finished, len(trials[folder])))
-            for one in done:
-                if one.recording:
+        for folder, (experiment, files) in experiments.items():
+            done = []
+            for one in islice(finished, len(trials[folder])):
+                if one.recording and output.histories:
                     write_recording(one.recording, one.trial.contender.label, folder)
+                done.append(one._replace(recording=None))
             command, hashes = command_line(experiment), files.hashes(experiment)
             provenance = Provenance(release=release, commit=commit, command=command, files=hashes)
             report = report_of(done, provenance)
             progress.show(f"{experiment.topology}: drawing the report")
             timings, began = _timings(done), time.monotonic()
             if report.outcomes:
-                pages.write_report(report, folder, timings, plots=plots)
+                pages.write_report(report, folder, timings, plots=output.plots)
             results.append((report, timings | {"drawing": time.monotonic() - began}))
     return results
 
 
 def _jobs(experiments: list[Experiment], jobs: int | None) -> int:
     # Real runs can disturb each other's times, and on loopback take each other's ports.
-    if experiments[0].on is not Target.SIM:
-        return (jobs or 1) if experiments[0].on is Target.HOSTS else 1
+    if any(one.on is Target.RAY for one in experiments):
+        return 1
+    if any(one.on is Target.HOSTS or one.systems for one in experiments):
+        return jobs or 1
     is_long = len(experiments) > 1 or experiments[0].repeat > 1
     return jobs or (cores() if is_long else 1)
 
@@ -233,10 +300,27 @@ def _finished(
     if jobs == 1:
         yield (_run_collected(trial, progress) for trial in trials)
         return
-    with in_processes(_run_in_child, trials, jobs, tune_collector) as futures:
+    real = [trial for trial in trials if trial.contender.on is not Target.SIM]
+    virtual = [trial for trial in trials if trial.contender.on is Target.SIM]
+    with ExitStack() as stack:
+        # Real runs mostly wait, and have deadlines. Virtual ones take the time that they leave.
+        pools = {False: (real, jobs, tune_collector), True: (virtual, jobs, tune_collector)}
+        if real:
+            pools[True] = virtual, min(jobs, cores()), _in_spare_time
+        started = {
+            is_virtual: iter(stack.enter_context(in_processes(_run_in_child, *pool)))
+            for is_virtual, pool in pools.items()
+            if pool[0]
+        }
+        futures = [next(started[trial.contender.on is Target.SIM]) for trial in trials]
         for trial, future in zip(trials, futures, strict=True):
             future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
         yield _results(trials, futures, progress)
+
+
+def _in_spare_time() -> None:
+    os.nice(19)
+    tune_collector()
 
 
 def _results(
@@ -294,7 +378,7 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
         contender = one.trial.contender
         others = "the models" if contender.on is Target.SIM else "the other systems"
         for step, seconds in one.timings.items():
-            key = step if contender.strategy is Strategy.OURS else others
+            key = step if contender.strategy and contender.strategy.is_ours else others
             timings[key] = timings.get(key, 0) + seconds
     return timings
 
@@ -302,7 +386,7 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
 def _exit_by_verdict(reports: list[Report]) -> None:
     """Fail if ours was invalid or proved nothing, or if a strategy or an adapter failed."""
     printing.print_failures(reports)
-    ours = [one for report in reports for one in report.outcomes if one.strategy is Strategy.OURS]
+    ours = [one for report in reports for one in report.outcomes if one.shown_verdict]
     if any(one.verdict is Verdict.UNKNOWN for one in ours):
         warn("presence: nothing was proved where the verdict is unknown: no fault took effect")
     has_failures = any(report.failures for report in reports)

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import resource
 import tempfile
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from presence_actors.errors import UsageError
-from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Target
+from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy, Target
 from presence_actors.lab.experiments.real import hosts, loopback
 from presence_actors.lab.experiments.real.adapter import AdapterUsers
 from presence_actors.lab.experiments.real.devices import OurUsers
 from presence_actors.lab.experiments.real.player import Player
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule
+from presence_actors.lab.experiments.topologies import faults_of
 from presence_actors.runtime.process import raise_descriptor_limit
 
 __all__ = ["play", "play_system", "why_left_out"]
@@ -45,10 +47,19 @@ def why_left_out(experiment: Experiment) -> str | None:
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit != resource.RLIM_INFINITY and limit < needed:
         return f"needs {needed} open files, and the limit is {limit}; raise it, or use fewer users"
-    return hosts.why_left_out(experiment) if experiment.on is Target.HOSTS else None
+    if experiment.on is not Target.RAY:
+        return hosts.why_left_out(experiment)
+    if any(fault.kind.stops_site for fault in faults_of(experiment)):
+        return "stops a machine, and all sites would share one; use --on hosts or --on sim"
+    return None
 
 
-def play(experiment: Experiment, schedule: Schedule, progress: Progress) -> History:
+def play(
+    experiment: Experiment,
+    schedule: Schedule,
+    progress: Progress,
+    strategy: Strategy = Strategy.OURS,
+) -> History:
     """Start the sites, play the schedule, and stop all that was started, also after an error.
 
     Raises:
@@ -69,7 +80,11 @@ def play(experiment: Experiment, schedule: Schedule, progress: Progress) -> Hist
 
 
 def play_system(
-    adapter: Path, _experiment: Experiment, schedule: Schedule, progress: Progress
+    adapter: Path,
+    experiment: Experiment,
+    schedule: Schedule,
+    progress: Progress,
+    arguments: Sequence[str] = (),
 ) -> History:
     """Like `play`, for the system of an adapter. Raise `StrategyFailed` if the adapter fails."""
     raise_descriptor_limit()
@@ -78,4 +93,9 @@ def play_system(
         tempfile.TemporaryDirectory(prefix="presence-experiment-") as folder,
         hosts.machines_for(schedule, Path(folder), [adapter]) as machines,
     ):
-        return Player(schedule, machines, partial(AdapterUsers, adapter, machines), progress).play()
+        return Player(
+            schedule,
+            machines,
+            partial(AdapterUsers, [str(adapter), *arguments], experiment, machines),
+            progress,
+        ).play()

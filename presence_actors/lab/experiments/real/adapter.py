@@ -2,7 +2,8 @@
 
 `docs/rivals.md` defines the protocol. A system may be as wrong as it likes, and is judged for that.
 An adapter that exits, stops answering or breaks the protocol fails the run instead, because the
-judge would blame the system for its silence.
+judge would blame the system for its silence. So does one that the schedule asks for more than it
+says that it can do.
 """
 
 from __future__ import annotations
@@ -10,16 +11,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.real.hosts import Hosts
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.experiments.real.player import Stage
-from presence_actors.lab.experiments.schedule import Action, SiteFault, Status, StrategyFailed
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    Schedule,
+    SiteFault,
+    Status,
+    StrategyFailed,
+)
 
 __all__ = ["AdapterUsers"]
 
@@ -34,14 +43,17 @@ _SHOWN: Final = {status.name.lower().replace("_", "-"): status for status in Sta
 
 
 class _Line(msgspec.Struct):
-    """A line of an adapter: either `ready`, or what a watcher shows."""
+    """A line of an adapter: `ready`, what a watcher shows, or whether a device is served."""
 
     ready: bool = False
     version: str = ""
+    can: list[str] = []
     site: int = -1
     user: int = -1
     shown: str = ""
     why: str = "the adapter gave no reason"
+    device: int = 0
+    served: bool | None = None
 
 
 class _Call:
@@ -51,6 +63,7 @@ class _Call:
         self.name, self.process, self._log = name, process, log
         self.is_ready = False
         self.version = ""
+        self.can: set[str] = set()
 
     def failure(self, what: str) -> StrategyFailed:
         """Return an error that quotes the end of standard error."""
@@ -63,6 +76,11 @@ class _Call:
     def send(self, **fields: object) -> None:
         if self.process.stdin and not self.process.stdin.is_closing():
             self.process.stdin.write(msgspec.json.encode(fields) + b"\n")
+
+    def wake(self) -> None:
+        """Continue the process outside the machine, which stops itself when its child is paused."""
+        with contextlib.suppress(ProcessLookupError):
+            self.process.send_signal(signal.SIGCONT)
 
     async def read(self, take: Callable[[_Line], None]) -> None:
         """Read until the output ends. `take` raises `ValueError` for a line that it refuses."""
@@ -81,6 +99,7 @@ class _Call:
     def _take(self, line: _Line, take: Callable[[_Line], None]) -> None:
         if line.ready:
             self.is_ready, self.version = True, line.version[:_QUOTED_CHARACTERS]
+            self.can.update(line.can)
         else:
             take(line)
 
@@ -90,9 +109,15 @@ class AdapterUsers:
 
     may_start_wrong = True
 
-    def __init__(self, path: Path, hosts: Hosts, stage: Stage) -> None:
-        self._path, self._hosts, self._stage = path, hosts, stage
-        self.version = ""
+    def __init__(
+        self, command: Sequence[str], experiment: Experiment, hosts: Hosts, stage: Stage
+    ) -> None:
+        self._command, self._hosts, self._stage = command, hosts, stage
+        self._environment = os.environ | {"PRESENCE_EXPERIMENT": _facts(experiment, stage.schedule)}
+        self.version, self.reports_service = "", False
+        self._stack = contextlib.AsyncExitStack()
+        self._stops: dict[int, SiteFault] = {}
+        self._restarts: list[asyncio.Task[None]] = []
         #: The processes that must be running.
         self._calls: dict[Machine, _Call] = {}
         self._readers: list[asyncio.Task[None]] = []
@@ -102,7 +127,7 @@ class AdapterUsers:
     async def connected(self) -> AsyncIterator[None]:
         """Start the servers and then the driver, and kill all that they have started on exit."""
         machines, users = self._hosts.machines, len(self._stage.schedule.initial)
-        async with contextlib.AsyncExitStack() as stack:
+        async with self._stack as stack:
             for site, machine in enumerate(machines):
                 await stack.enter_async_context(self._running(machine, "serve", site, _refuse))
             await self._until_ready(_START_SECONDS, 'did not print {"ready":true}')
@@ -110,19 +135,56 @@ class AdapterUsers:
             devices = self._hosts.devices
             await stack.enter_async_context(self._running(devices, "drive", users, self._note))
             await self._ping(_START_SECONDS)
+            self._require_abilities(self._calls[devices])
             stack.callback(asyncio.create_task(self._keep_pinging()).cancel)
-            yield
+            try:
+                yield
+            finally:
+                await asyncio.gather(*self._restarts)
+
+    def _require_abilities(self, driver: _Call) -> None:
+        schedule, self.reports_service = self._stage.schedule, "service" in driver.can
+        needs = {
+            "devices": any(action.device for action in schedule.actions),
+            "restart": any(one.kind.is_loss_of_site and one.end_ms for one in schedule.faults),
+        }
+        if lacking := [
+            name for name, is_needed in needs.items() if is_needed and name not in driver.can
+        ]:
+            what = "second devices" if lacking[0] == "devices" else "a restart"
+            raise StrategyFailed(
+                f'the experiment has {what}, and the adapter does not say "can":["{lacking[0]}"]',
+                [],
+            )
 
     async def do(self, action: Action) -> None:
         """Pass an action to the driver."""
-        self._calls[self._hosts.devices].send(
-            do=action.verb, user=action.user, site=action.site, status=action.status.name.lower()
-        )
+        driver, status = self._calls[self._hosts.devices], action.status.name.lower()
+        more = {"device": action.device} if "devices" in driver.can else {}
+        driver.send(do=action.verb, user=action.user, site=action.site, status=status, **more)
 
     def set_faults(self, faults: Sequence[SiteFault]) -> None:
-        """Expect the end of the server whose site is lost."""
-        if any(fault.kind.is_loss_of_site for fault in faults):
-            del self._calls[self._hosts.machines[-1]]
+        """Expect the end of the servers whose sites are lost, and start those that return."""
+        before, machines = self._stops, self._hosts.machines
+        self._stops = {one.site or 0: one for one in faults if one.kind.stops_site}
+        for site, fault in before.items() - self._stops.items():
+            if site in self._stops:
+                continue
+            if machines[site] in self._calls and not fault.kind.is_loss_of_site:
+                self._calls[machines[site]].wake()
+            else:
+                self._restarts.append(asyncio.create_task(self._restart(site)))
+        for site, fault in self._stops.items() - before.items():
+            if fault.kind.is_loss_of_site:
+                self._calls.pop(machines[site], None)
+                self._stage.recorder.close(self._stage.now_ms(), site)
+
+    async def _restart(self, site: int) -> None:
+        machine = self._hosts.machines[site]
+        await self._stack.enter_async_context(self._running(machine, "serve", site, _refuse))
+        self._calls[machine].is_ready = True  # It may have to wait for other sites.
+        self._stage.recorder.open(site)
+        self._calls[self._hosts.devices].send(do="watch", site=site)
 
     async def finish(self) -> int:
         """Make sure that the adapter has lasted until the end. No fault hits its devices."""
@@ -134,11 +196,16 @@ class AdapterUsers:
         self, machine: Machine, verb: str, number: int, take: Callable[[_Line], None]
     ) -> AsyncIterator[None]:
         addresses = (one.address for one in self._hosts.machines)
-        words = machine.program(str(self._path), verb, str(number), *addresses)
+        words = machine.program(*self._command, verb, str(number), *addresses)
         log, pipe = machine.disk.with_name("errors"), asyncio.subprocess.PIPE
         with log.open("wb") as errors:
             process = await asyncio.create_subprocess_exec(
-                *words, stdin=pipe, stdout=pipe, stderr=errors, start_new_session=True
+                *words,
+                stdin=pipe,
+                stdout=pipe,
+                stderr=errors,
+                env=self._environment,
+                start_new_session=True,
             )
         call = self._calls[machine] = _Call(f"{verb} {number}", process, log)
         self._readers.append(reader := asyncio.create_task(call.read(take)))
@@ -150,19 +217,23 @@ class AdapterUsers:
             ending = asyncio.create_task(process.communicate())
             while not ending.done():  # The process may not have reached its machine yet.
                 machine.kill()
+                call.wake()
                 await asyncio.wait([ending], timeout=_PING_SECONDS)
 
     def _note(self, line: _Line) -> None:
         stage, schedule = self._stage, self._stage.schedule
-        counts = {"site": schedule.layout.sites, "user": len(schedule.initial)}
-        for name, count in counts.items():
+        counts = {"site": schedule.layout.sites} if line.served is None else {"device": 2}
+        for name, count in (counts | {"user": len(schedule.initial)}).items():
             if not 0 <= getattr(line, name) < count:
                 raise ValueError(f"{name} must be a number from 0 to {count - 1}")
-        if line.shown not in _SHOWN:
-            raise ValueError(f"shown must be one of {', '.join(_SHOWN)}")
-        if line.site in schedule.watched_sites:
+        if line.served is not None:
+            key = line.user, line.device
+            stage.recorder.note_served(stage.now_ms(), key, is_served=line.served)
+        elif line.shown in _SHOWN:
             shown, why = _SHOWN[line.shown], line.why[:_QUOTED_CHARACTERS]
             stage.recorder.note_shown(stage.now_ms(), line.site, line.user, shown, why)
+        else:
+            raise ValueError(f"shown must be one of {', '.join(_SHOWN)}")
 
     async def _keep_pinging(self) -> None:
         try:
@@ -192,6 +263,17 @@ class AdapterUsers:
                 return
         late = next(call for call in self._calls.values() if not call.is_ready)
         raise late.failure(f"{otherwise} within {seconds:g} s; does it flush its output?")
+
+
+def _facts(experiment: Experiment, schedule: Schedule) -> str:
+    """Return what an operator would know of her deployment. It tells nothing about the faults."""
+    layout = schedule.layout
+    facts = {
+        "zones": [site // layout.zone_size for site in range(layout.sites)],
+        "pinned": schedule.pinned,
+        "grace_s": experiment.knobs.grace_connection_ms / 1_000,
+    }
+    return msgspec.json.encode(facts).decode()
 
 
 def _refuse(_line: _Line) -> None:

@@ -240,6 +240,7 @@ class OurUsers:
 
     version = ""
     may_start_wrong = False
+    reports_service = False
 
     def __init__(self, knobs: Knobs, gateways: Gateways, stage: Stage) -> None:
         self._knobs, self._gateways, self._stage = knobs, gateways, stage

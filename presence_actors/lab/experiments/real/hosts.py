@@ -29,7 +29,7 @@ from presence_actors.lab.experiments.schedule import (
     SiteFaultKind,
     site_name,
 )
-from presence_actors.lab.experiments.topologies import LOSSES, layout_of
+from presence_actors.lab.experiments.topologies import faults_of, layout_of
 
 __all__ = ["Hosts", "machines_for", "running", "why_left_out"]
 
@@ -48,14 +48,13 @@ shift_wall({ahead_ms})
 
 def why_left_out(experiment: Experiment) -> str | None:
     """Return why this host cannot run an experiment on machines, with the remedy, or None."""
-    layout, is_loss = layout_of(experiment), experiment.topology in LOSSES
-    if experiment.systems or is_loss:
+    layout = layout_of(experiment)
+    if experiment.systems or layout.form is Form.MACHINES:
         if experiment.skew_ms:
             return "machines share their clock; leave out --skew"
-        if experiment.topology == "client-cut" or not (is_loss or layout.form is Form.ZONES):
+        has_client_cut = any(one.kind is SiteFaultKind.CLIENT_CUT for one in faults_of(experiment))
+        if experiment.systems and (has_client_cut or layout.form in (Form.NODES, Form.GATEWAYS)):
             return "an adapter has only servers on machines; leave out --system"
-        if layout.sites > _MACHINES_MAX:
-            return f"needs {layout.sites} machines, and the limit is {_MACHINES_MAX}"
         return why_unavailable(as_any_user=True)
     if layout.form is not Form.ZONES:
         return "needs one zone across the sites, and each machine is a zone; use --on ray"
@@ -84,7 +83,7 @@ def running(
     # Otherwise the first zone would start this helper process, and its namespace would outlive it.
     resource_tracker.ensure_running()
     with machines_for(schedule, folder) as hosts:
-        if schedule.layout.form is Form.NODES:
+        if schedule.layout.form is Form.MACHINES:
             zone = OneZone(schedule, knobs, hosts.machines, progress)
             with hosts.devices.entered():
                 yield hosts, zone
@@ -130,13 +129,23 @@ class Hosts:
         self.machines, self.devices = machines, devices
         self._relay = relay
         self._losses = self._bytes = 0
+        self._stops: dict[Machine, SiteFault] = {}
 
     def set_faults(self, faults: Sequence[SiteFault]) -> None:
-        """Make exactly these faults active."""
-        for fault in faults:
-            if fault.kind.is_loss_of_site:
-                self.machines[-1].kill(silently=fault.kind is SiteFaultKind.POWER_OFF)
-                self._losses += 1
+        """Make exactly these faults active. Starting a killed system again is up to its users."""
+        before = self._stops
+        self._stops = {self.machines[one.site or 0]: one for one in faults if one.kind.stops_site}
+        for machine, fault in before.items() - self._stops.items():
+            if fault.kind is SiteFaultKind.PAUSE:
+                machine.set_paused(is_paused=False)
+            elif fault.kind is SiteFaultKind.POWER_OFF:
+                machine.plug_in()
+        for machine, fault in self._stops.items() - before.items():
+            self._losses += 1
+            if fault.kind is SiteFaultKind.PAUSE:
+                machine.set_paused(is_paused=True)
+            else:
+                machine.kill(silently=fault.kind is SiteFaultKind.POWER_OFF)
         self._relay.impair(
             {
                 (self.machines[sender], self.machines[receiver]): _impairment(fault)

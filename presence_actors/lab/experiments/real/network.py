@@ -43,10 +43,15 @@ _TMP: Final = HOME.parent
 _NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
 #: With a network of its own, since a thread could not return to that of the host.
 _AS_ROOT: Final = ("unshare", "--user", "--map-root-user", "--net")
+_PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy")
 _CLONE_NEWNET: Final = 0x40000000
 _SIOCDARP, _SIOCSARP, _ARPHRD_ETHER, _ATF_COM_PERM = 0x8953, 0x8955, 1, 0x6
 _BRIDGE_MAC: Final = "02:00:00:00:ff:ff"
 _COMMAND_SECONDS: Final = 240.0
+_REMEDY: Final = (
+    "run it as root, or allow user namespaces: on Ubuntu 24.04, with "
+    "`sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0`"
+)
 
 #: Process 1 of a machine: mounts its folders, then reaps orphans until its input ends.
 _BOOT: Final = """
@@ -80,7 +85,8 @@ def why_unavailable(*, as_any_user: bool = False) -> str | None:
     try:
         _run(*(() if is_root else _AS_ROOT), *trial)
     except RuntimeError as error:
-        return f"needs {'' if is_root else 'root or user '}namespaces, and veth devices: {error}"
+        needs = f"needs {'' if is_root else 'root or user '}namespaces, and veth devices: {error}"
+        return needs if is_root else f"{needs}; {_REMEDY}"
     return None
 
 
@@ -234,6 +240,14 @@ class Machine:
             self._network.ip(f"link set port{self._number} down")
         self.run("kill -KILL -1", check=False)  # It sees only the processes of this machine.
 
+    def plug_in(self) -> None:
+        """Connect a machine again that `kill` has unplugged."""
+        self._network.ip(f"link set port{self._number} up")
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Suspend or continue all programs."""
+        self.run(f"kill -{'STOP' if is_paused else 'CONT'} -1", check=False)
+
     def traffic(self) -> Traffic:
         """Return the counters of the machine's interface."""
         counters = Path(f"/proc/{self._init}/net/dev").read_text().partition("eth0:")[2].split()
@@ -242,7 +256,19 @@ class Machine:
     def program(self, *words: str) -> list[str]:
         """Like `command`, for a program that keeps the caller's environment."""
         enter = ["nsenter", f"--target={self._init}", *_NAMESPACES]
-        return [*enter, "env", "TMPDIR=/tmp", "sh", "-c", f'cd {HOME} && exec "$@"', "sh", *words]
+        # No proxy can be reached from here, and etcd would send its peers' traffic to one.
+        unset = [f"--unset={name}" for name in os.environ if name.lower() in _PROXIES]
+        return [
+            *enter,
+            "env",
+            *unset,
+            "TMPDIR=/tmp",
+            "sh",
+            "-c",
+            f'cd {HOME} && exec "$@"',
+            "sh",
+            *words,
+        ]
 
     def erase_disk(self) -> None:
         """Replace the disk of a machine that is off with an empty one."""

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from presence_actors.errors import Unavailable
+from presence_actors.lab.experiments.definition import Strategy
 from presence_actors.lab.experiments.ours import Recorder
 from presence_actors.lab.experiments.schedule import (
     PLAYING,
@@ -65,6 +66,8 @@ class Users(Protocol):
     version: str
     #: Whether to judge a system that never shows the initial users. Otherwise that is an error.
     may_start_wrong: bool
+    #: Whether it tells the recorder which devices are served.
+    reports_service: bool
 
     def connected(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Start the watchers, and end all on exit."""
@@ -102,11 +105,12 @@ class Player:
         testbed: Testbed,
         users: Callable[[Stage], Users],
         progress: Progress,
+        strategy: Strategy | None = None,
     ) -> None:
         self._schedule = schedule
         self._testbed = testbed
         self._progress = progress
-        self._recorder = Recorder(schedule)
+        self._recorder = Recorder(schedule, strategy)
         self._traffic = [(0, 0)]
         #: Errors from callbacks, which the next tick raises.
         self._errors: list[Exception] = []
@@ -150,10 +154,15 @@ class Player:
             self._recorder.start()
             await self._run_tasks()
             beliefs = [one for one in self._recorder.beliefs if one.at_ms <= self._schedule.end_ms]
+            service = self._recorder.service.copy()
             hits = await self._users.finish()
             hits += await asyncio.to_thread(self._testbed.fault_hits)
             return History(
-                beliefs=beliefs, traffic=self._traffic, fault_hits=hits, version=self._users.version
+                beliefs=beliefs,
+                traffic=self._traffic,
+                fault_hits=hits,
+                version=self._users.version,
+                service=service if self._users.reports_service else None,
             )
 
     async def _run_tasks(self) -> None:

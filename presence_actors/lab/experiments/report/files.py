@@ -13,14 +13,13 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.results import (
     REPORT_VERSION,
     Outcome,
-    Recording,
     Report,
     estimate,
     right_share,
 )
 from presence_actors.runtime.operator_files import plain_pem, read_at_most
 
-__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file", "write_recording"]
+__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
 
 JSON_NAME: Final = "report.json"
 
@@ -101,12 +100,6 @@ def _is_whole(outcome: Outcome, sites: int) -> bool:
     lists: list[Sized] = [*series.present, *series.doubted, *wrong, *steps]
     lengths = set(map(len, lists))
     return series.step_ms > 0 and bool(series.truth) and lengths == {len(series.truth)}
-
-
-def write_recording(recording: Recording, label: str, folder: Path) -> None:
-    """Save a real run beside its report, so that others can judge it again."""
-    name = f"{label}-{recording.schedule.seed}.json"
-    write_file(folder / "histories" / name, msgspec.json.encode(recording) + b"\n")
 
 
 def write_file(path: Path, data: bytes) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -20,6 +21,7 @@ from presence_actors.lab.experiments.schedule import (
     TRAFFIC_STEP_MS,
     Action,
     Belief,
+    DeviceKey,
     Link,
     Schedule,
     SiteFault,
@@ -273,9 +275,6 @@ class Channel(Generic[Item, Note]):
 #: (user, the number of the session among those of the user).
 SessionKey = tuple[int, int]
 
-#: The order of our service, for a user with several sessions.
-_RANK: Final = {Status.OFFLINE: 0, Status.AWAY: 1, Status.ONLINE: 2, Status.DND: 3}
-
 
 class End(IntEnum):
     """The reason for which a session is offline."""
@@ -311,7 +310,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 def deciding(sessions: Iterable[Session]) -> Session | None:
     """Return the session that gives a user's status: the highest status, then the newest."""
-    return max(sessions, key=lambda session: (_RANK[session.status], session.number), default=None)
+    return max(sessions, key=lambda session: (session.status.rank, session.number), default=None)
 
 
 def belief_in_silence(sessions: Iterable[Session], knobs: Knobs) -> tuple[Status, str]:
@@ -431,25 +430,26 @@ class Devices:
         schedule = world.schedule
         self._random = Random(f"{schedule.seed}/devices")
         self._cuts = [fault for fault in schedule.faults if fault.kind is SiteFaultKind.CLIENT_CUT]
-        #: {user: the latest device}.
-        self._devices: dict[int, _Device] = {}
+        self._devices: dict[DeviceKey, _Device] = {}
+        #: {user: the number of her sessions so far}.
+        self._sessions: Counter[int] = Counter()
         #: {(site, session): when the site ends the session}.
         self._ends_ms: dict[tuple[int, SessionKey], int] = {}
         self.heartbeats_lost = 0
         for site in world.sites:
             for session in initial_sessions(schedule, site):
-                self._devices[session.user] = device = _Device(site, session)
+                self._devices[session.user, 0] = device = _Device(site, session)
+                self._sessions[session.user] += 1
                 self._renew(device)
         for action in schedule.actions:
             world.at(action.at_ms, partial(self._act, action))
 
     def _act(self, action: Action) -> None:
         if action.verb is Verb.SIGN_IN:
-            last = self._devices.get(action.user)
-            number = 0 if last is None else last.session.number + 1
-            session = Session(action.user, number, 0, action.status)
-            self._devices[action.user] = _Device(action.site, session)
-        device = self._devices[action.user]
+            session = Session(action.user, self._sessions[action.user], 0, action.status)
+            self._sessions[action.user] += 1
+            self._devices[action.key] = _Device(action.site, session)
+        device = self._devices[action.key]
         match action.verb:
             case Verb.SIGN_IN | Verb.SET:
                 device.session = replace(device.session, status=action.status)

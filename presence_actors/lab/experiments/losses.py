@@ -1,0 +1,113 @@
+"""Adapts the drawn actions of a device to sites that are paused, killed or lose their power.
+
+A device at such a site needs the experiment's time to notice, and then moves to one that runs. So
+all systems lose and regain their devices at the same moments, whatever their own clients would do.
+A new connection is led to a running site, as a load balancer would.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.schedule import Action, SiteFault, Status, Stranded, Verb
+
+__all__ = ["Journey"]
+
+#: Of the devices at a site that is killed or loses its power, this share never returns.
+_VANISHING: Final = 0.25
+_VANISHES_MS: Final = 1_000
+#: A device that has moved waits at least this long before its next action.
+_PAUSE_MS: Final = 2_000
+#: After a restart, a site gets no new connections for this long.
+_BOOT_MS: Final = 30_000
+
+
+class Journey:
+    """The actions of one device through the stops of a run, and its times without a server.
+
+    Args:
+        experiment: Has the time to notice, and says whether devices are pinned.
+        sites: All sites.
+        stops: The faults that stop a site, in order of their start.
+        first: The device's state at time 0.
+        drawn: What it would do without those faults.
+        random: Its own generator.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        sites: range,
+        stops: Sequence[SiteFault],
+        first: Action,
+        drawn: Sequence[Action],
+        random: Random,
+    ) -> None:
+        self._experiment, self._stops, self._random = experiment, stops, random
+        self._sites, self._last, self._drawn = sites, first, deque(drawn)
+        #: {stopped site: where this device goes instead}.
+        self._refuges: dict[int | None, int] = {}
+        self.actions: list[Action] = []
+        self.stranded: list[Stranded] = []
+        for stop in stops:
+            self._act_until(stop.start_ms)
+            self._meet(stop)
+        self._act_until(experiment.end_ms)
+
+    def _act_until(self, end_ms: int) -> None:
+        while self._drawn and (action := self._drawn[0]).at_ms < end_ms:
+            site = self._last.site
+            if action.verb in (Verb.SIGN_IN, Verb.MOVE):
+                site = self._led_to(action.site, action.at_ms)
+            self._last = replace(self._drawn.popleft(), site=site)
+            self.actions.append(self._last)
+
+    def _led_to(self, site: int, at_ms: int) -> int:
+        if self._experiment.pinned and self.stranded and self.stranded[-1].end_ms == at_ms:
+            return site
+        running = self._running(at_ms, at_ms)
+        choices = (site, self._refuges.get(site), *running)
+        return next((one for one in choices if one in running), site)
+
+    def _running(self, start_ms: int, last_ms: int) -> list[int]:
+        """Return the sites that take connections throughout a span."""
+        stopped = {
+            stop.site
+            for stop in self._stops
+            if stop.start_ms <= last_ms
+            and (
+                stop.end_ms is None or start_ms < stop.end_ms + _BOOT_MS * stop.kind.is_loss_of_site
+            )
+        }
+        return [site for site in self._sites if site not in stopped]
+
+    def _meet(self, stop: SiteFault) -> None:
+        least_ms, most_ms = self._experiment.notice_ms
+        last, start_ms, end_ms = self._last, stop.start_ms, stop.end_ms or self._experiment.end_ms
+        if running := self._running(start_ms, start_ms + most_ms):
+            self._refuges[stop.site] = running[self._random.randrange(len(running))]
+        if last.status is Status.OFFLINE or last.site != stop.site:
+            return
+        if stop.kind.is_loss_of_site and self._random.random() < _VANISHING:
+            at_ms = start_ms + _VANISHES_MS
+            self._drawn = deque(
+                [replace(last, at_ms=at_ms, verb=Verb.CRASH, status=Status.OFFLINE)]
+            )
+            return
+        at_ms = start_ms + self._random.randint(least_ms, most_ms)
+        site, delay_ms = self._refuges.get(stop.site, last.site), most_ms
+        if self._experiment.pinned or not running:
+            at_ms, site = max(at_ms, end_ms), last.site
+            delay_ms = max(most_ms, at_ms - start_ms)
+        if not stop.kind.is_loss_of_site and end_ms <= at_ms:  # Its connection has survived.
+            self.stranded.append(Stranded(start_ms, end_ms, last.user, last.device))
+            return
+        self.stranded.append(Stranded(start_ms, at_ms, last.user, last.device))
+        later = (replace(one, at_ms=one.at_ms + delay_ms + _PAUSE_MS) for one in self._drawn)
+        self._drawn = deque([replace(last, at_ms=at_ms, verb=Verb.MOVE, site=site), *later])

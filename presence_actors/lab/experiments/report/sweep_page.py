@@ -1,0 +1,2 @@
+def write_sweep(sweep, folder, *, plots):
+    pass
