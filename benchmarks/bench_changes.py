@@ -1,4 +1,13 @@
-"""Scales and restarts a cluster with its commands, and reports what connected clients notice."""
+"""Scales and restarts a cluster with its commands, and reports what connected clients notice.
+
+No client joins, leaves or changes its status, so any such event is false and fails the run, as does
+a wrong final view. A command's figures include the following 10 s, or 45 s after the last. Latency
+covers the deliveries whose sender and subscriber kept their connections. On a slow or busy machine,
+changes can be late enough for marks, which fail the run too.
+
+On two cores, try `--large 16 --pulse 500 --clients 320 --rate 10`. Without the pulse, 16 nodes
+overload them: their links time out, and the restart does not finish.
+"""
 
 from __future__ import annotations
 

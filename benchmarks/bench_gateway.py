@@ -1,4 +1,9 @@
-"""Measures one gateway: its costs beside a send(2) loop in C and npm's `ws`, and its extremes."""
+"""Measures one gateway: its costs beside a send(2) loop in C and npm's `ws`, and its extremes.
+
+The gateway and its worker run without Ray, and the baselines only count and send frames. The
+figures leave out the replicas and come from bursts, so take the service's costs from `presence
+bench`.
+"""
 
 from __future__ import annotations
 

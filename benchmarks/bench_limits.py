@@ -1,4 +1,13 @@
-"""Measures `presence serve` at its limits: how its CPU grows, and what other tenants pay."""
+"""Measures `presence serve` at its limits: how its CPU grows, and what other tenants pay.
+
+`growth` looks for work that grows faster than its input. A new server without files gets the most
+of one thing, one call at a time, while its user is online and watched. Another gets a tenth, so
+linear work has a ratio of 10.
+
+In `neighbour`, one caller sends its largest requests on 200 connections, and pauses only when it is
+told to. Another tenant makes 30 calls a second. Frames are shared out by user, so many users of one
+tenant can still overload a gateway together.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Lists all online users or rooms again and again, and measures what clients notice meanwhile."""
+"""Lists all online users or rooms again and again, and measures what clients notice meanwhile.
+
+The clients send 500 pings a second, and none should wait more than 100 ms for its pong. The run
+fails if a count is wrong, if a list is not complete, or if a watcher gets a mark.
+"""
 
 from __future__ import annotations
 

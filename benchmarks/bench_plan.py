@@ -2,6 +2,10 @@
 
 Run it on an idle machine. It rewrites the package's costs and the measurements in `plan_runs.json`.
 Each cluster is saved as it ends, and `--clusters NAME` measures one again.
+
+With `--costs FILE`, it leaves the package's files alone. The fit determines sums better than single
+costs: work that occurs together, such as a write and its merges, can trade cost between runs. Ray's
+own processes are measured while idle, and bytes are without TCP/IP headers.
 """
 
 from __future__ import annotations

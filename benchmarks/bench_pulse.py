@@ -2,6 +2,9 @@
 
 Each user watches friends, and changes its status at random. Each pair of nodes so gets about eight
 rows per second, as in a zone of ten million users. A frame is one write to a link.
+
+A forced pulse of 500 ms is compared with none. The real nodes are lightly loaded, so a busy node
+may save less per frame.
 """
 
 from __future__ import annotations

@@ -3,6 +3,13 @@
 Measures CPU time on one core. Both sides of a ratio are measured in the same run, on the same rows.
 A figure is the median of several repeats after a warm-up, and a ratio is the baseline divided by
 our figure.
+
+The dict merges by the same order, but has no indexes or log. The map is preallocated. The warm-up
+hides that a virtual machine makes the first use of memory slow; a deployment can meet that cost.
+
+The service never calls `renew_by_handle`, `write_local` or `expiry_scan`. The bulk figures and the
+memory are without the full keys and values that it keeps. Its everyday changes come a few rows at a
+time, so the `one_row` figures describe them better.
 """
 
 import gc

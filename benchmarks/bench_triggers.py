@@ -1,4 +1,13 @@
-"""Measures what triggers cost while they are armed, when they are set, and when they fire."""
+"""Measures what triggers cost while they are armed, when they are set, and when they fire.
+
+`day` plays the day of `presence bench` against two `presence serve` at once, one of them with
+triggers. Each that fires is one more webhook. `growth` compares a server with one that has a tenth
+of the users, so linear work has a ratio of 10.
+
+In `burst`, 5,000 users sign off over 10 s, and their triggers fall due at one moment. The run fails
+unless exactly those are posted, each once, and no watcher gets a mark. Two cores have little to
+spare for it, so run it on an idle machine.
+"""
 
 from __future__ import annotations
 

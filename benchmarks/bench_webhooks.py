@@ -1,4 +1,10 @@
-"""Lets many users leave during a cut, and measures the confirmation of their marked `offline`s."""
+"""Lets many users leave during a cut, and measures the confirmation of their marked `offline`s.
+
+Two nodes are cut apart, 5,000 of 19,000 users sign off, and the cut heals. The run fails unless
+exactly those get a marked `offline` and then a certain one, and unless watchers see no mark but the
+cut's. One worker sends all confirmations, so the clients of its node wait meanwhile, which their
+pings measure.
+"""
 
 from __future__ import annotations
 

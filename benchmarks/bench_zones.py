@@ -1,4 +1,9 @@
-"""Counts what crosses between simulated zones, and what a new directory costs one node."""
+"""Counts what crosses between simulated zones, and what a new directory costs one node.
+
+Each zone has two nodes. For the directories, it times the machines of one node as if its zone had
+300; no such zone runs. A repair sends more if the links open one by one, because third zones relay
+rows that then also arrive directly.
+"""
 
 from __future__ import annotations
 

@@ -41,12 +41,17 @@ class Runner(argparse.ArgumentParser):
 
     Args:
         title: The title of the table.
-        sections: The sections in order. `--only` matches the names of these functions.
+        sections: The sections in order. `--only` matches the names of these functions, and `--help`
+            shows the docstring of their module.
         quick: The help of `--quick`. None if the benchmark has only one size.
     """
 
     def __init__(self, title: str, sections: Sequence[Section], *, quick: str | None) -> None:
-        super().__init__(description=title)
+        super().__init__(
+            description=sys.modules[sections[0].__module__].__doc__,
+            epilog="A baseline that is not installed is skipped. A missed aim does not fail a run.",
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+        )
         self._title, self._sections = title, sections
         self._names = ", ".join(section.__name__ for section in sections)
         add = self.add_argument

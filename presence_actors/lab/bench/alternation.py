@@ -2,6 +2,9 @@
 
 A machine's speed drifts. Sections that follow each other at once feel the same drift, so their
 ratio varies less than that of two whole runs. The load and its checks are those of `rooms.py`.
+
+Distrust a run in which the load is busy for almost a core, or as late as the measured latency, or
+in which deliveries are merged.
 """
 
 from __future__ import annotations

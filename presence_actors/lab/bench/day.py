@@ -1,4 +1,14 @@
-"""Takes systems through the day and the loss of a server."""
+"""Takes systems through the day and the loss of a server.
+
+The systems take turns, and swap places in every other run. Before the kill and at the end, a
+checksum of each client's friends and rooms must match the schedule's. A mismatch before the kill
+leaves a system without figures; a later one is shown as `WRONG`.
+
+After the kill, changes go on, but no session begins or ends. A user counts as falsely offline if
+any client saw her so, however briefly. The clients retry like the bundled ones, but stay with a
+server whose pong is late. Each refused attempt costs CPU too, so a slower machine lengthens our
+return more than in proportion.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Finds the highest multiple of the day's events that a system carries on one core.
 
 All its processes share that core, and the load has another. Users and heartbeats stay as they are.
+
+All sessions end with `bye`. A step is short, so it can pass slightly above the rate that lasts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Takes one system through all sections of the busy rooms."""
+"""Takes one system through all sections of the busy rooms.
+
+The systems run on loopback, without TLS, compression or signed tokens. Nothing is subtracted from
+the CPU per change or delivery. That per heartbeat is what exceeds the CPU without clients. Memory
+is without the kernel's buffers.
+"""
 
 from __future__ import annotations
 

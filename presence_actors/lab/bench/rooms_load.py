@@ -1,4 +1,9 @@
-"""The load in busy rooms: sends changes, and accounts for every delivery and every state."""
+"""The load in busy rooms: sends changes, and accounts for every delivery and every state.
+
+Latency runs from when a change was due until each member reads it. The load is an open loop, so a
+stall cannot hide by delaying it. A change that arrives only with its client's next one counts as
+delivered then.
+"""
 
 from __future__ import annotations
 

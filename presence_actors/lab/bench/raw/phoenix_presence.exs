@@ -5,6 +5,7 @@
 #
 # The first node of a pair starts without `--peer-port`, and the second with the first's.
 # Prints "node: ready" and its ports and versions as JSON, and exits at the end of its input.
+# Written for Phoenix 1.8.9 on Elixir 1.19.5.
 # The packages come from ERL_LIBS. If one is absent, it prints "node: missing NAME" and exits.
 
 {options, []} =
