@@ -1303,6 +1303,22 @@ MUTANTS: Final = (
         "until_it_is_steady and crashes",
     ),
     Mutant(
+        "forget a mark that outlasts the other silences",
+        _ZONE,
+        "return bool(self.silence.since or self.mark.since)",
+        "return bool(self.silence.since)",
+        _GRAY,
+        "outlasts_the_doubt",
+    ),
+    Mutant(
+        "put off the check of the replicas after a stall",
+        "presence_actors/core/gateway/upstream/upstreams.py",
+        "self.beats.due = min(self.beats.due, self._context.stall_guard.until)",
+        "pass",
+        _GRAY,
+        "wakes_beside",
+    ),
+    Mutant(
         "take a machine out after one burst of stalls",
         _ATTENDANCE,
         "return 2 * (its.last_at - its.first_at) >= self._knobs.relapse_ms",

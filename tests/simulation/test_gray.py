@@ -260,6 +260,37 @@ def test_a_mark_that_stays_against_blinking_delays_no_timeout() -> None:
 
 
 @pytest.mark.long
+def test_a_mark_that_outlasts_the_doubt_of_a_shard_ends_too() -> None:
+    site = Site(machines=5)
+    owners = [{*placed_on(shard, site.directory("a").layout)} for shard in SHARDS]
+    lost = next(one for one in owners if "a/w0" not in one)
+    alice = site.watch(0, name=user_in(owners.index(next(o for o in owners if o != lost)), "alice"))
+    site.restart(sorted(lost))
+    site.run(55 * S)
+    for _ in range(2):  # The second stall keeps the mark up, while the shard's wait ends.
+        site.stand_still(min(lost), 5 * S)
+        site.run(10 * S)
+    site.run(15 * S)
+    assert not is_certain(alice)
+    assert site.run_until(lambda: is_certain(alice), 30 * S)
+
+
+@pytest.mark.parametrize("phase_ms", [20, *long_cases(150, 300, 450)])
+def test_a_gateway_that_wakes_beside_a_stalled_replica_doubts_it_at_once(phase_ms: int) -> None:
+    site = Site(machines=3)
+    alice, tabs = site.watch(0, [user_in(one, "tab0-") for one in SHARDS]), site.tabs(1)
+    site.run(-site.instant % 500 + phase_ms)
+    site.stand_still("a/w0", 10 * S)
+    site.run(S)
+    for machine in ("a/w1", "a/w2"):
+        site.stand_still(machine, 30 * S)
+    site.run(9 * S + 800)
+    owners = [placed_on(shard, site.directory("a").layout) for shard in SHARDS]
+    remote = [tab.name for tab, its in zip(tabs, owners, strict=True) if "a/w0" not in its]
+    assert remote
+    assert not any(alice.machine.status(one).certain for one in remote)
+
+
 def test_a_machine_that_returns_causes_no_second_doubt() -> None:
     site = Site(machines=4)
     alice, _ = site.watch(0), site.tabs(1)

@@ -189,7 +189,7 @@ class Upstreams:
 
     def is_settled(self) -> bool:
         """Return whether no beat is due, and no shard's reach can change without a message."""
-        is_moving = self.health.is_unsettled or self.health.silence.since
+        is_moving = self.health.is_unsettled or self.health.has_silence
         return self._context.now.instant < self.beats.due and not is_moving
 
     def take_beats(self, *, may_leave: bool) -> dict[NodeName, list[PeerMessage]]:
@@ -198,7 +198,10 @@ class Upstreams:
             return {}
         silent, recheck = self._check_silence() if may_leave else (set(), False)
         recheck |= may_leave and self._move_shards(silent)
-        return self.beats.take(again_soon=recheck)
+        beats = self.beats.take(again_soon=recheck)
+        if not may_leave:  # What we have may be as old as the stall, so the check waits no longer.
+            self.beats.due = min(self.beats.due, self._context.stall_guard.until)
+        return beats
 
     def _move_shards(self, silent: set[NodeName]) -> bool:
         """Leave failed workers, and the next wave of worse ones. Return whether more follow."""

@@ -164,6 +164,11 @@ class ZoneHealth:
         return own, False
 
     @property
+    def has_silence(self) -> bool:
+        """Whether any silence has yet to end. Against blinking, each may outlast the other."""
+        return bool(self.silence.since or self.mark.since)
+
+    @property
     def ends_at(self) -> Instant | None:
         """When the next silence ends by the clock."""
         silences = (self.silence, self.mark, *self._by_shard)
