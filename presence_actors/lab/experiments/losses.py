@@ -7,6 +7,7 @@ A new connection is led to a running site, as a load balancer would.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from random import Random
@@ -24,7 +25,7 @@ _VANISHING: Final = 0.25
 _VANISHES_MS: Final = 1_000
 #: A device that has moved waits at least this long before its next action.
 _PAUSE_MS: Final = 2_000
-#: After a restart, a site gets no new connections for this long.
+#: After a restart, a site gets no new connections for this long, if another can take them.
 _BOOT_MS: Final = 30_000
 
 
@@ -69,45 +70,39 @@ class Journey:
             self.actions.append(self._last)
 
     def _led_to(self, site: int, at_ms: int) -> int:
-        if self._experiment.pinned and self.stranded and self.stranded[-1].end_ms == at_ms:
+        is_back = bool(self.stranded) and self.stranded[-1].end_ms == at_ms
+        if self._experiment.pinned and is_back:
             return site
-        running = self._running(at_ms, at_ms)
-        choices = (site, self._refuges.get(site), *running)
-        return next((one for one in choices if one in running), site)
+        best = self._best(at_ms, at_ms)
+        return next(one for one in (site, self._refuges.get(site), *best) if one in best)
 
-    def _running(self, start_ms: int, last_ms: int) -> list[int]:
-        """Return the sites that take connections throughout a span."""
-        stopped = {
-            stop.site
-            for stop in self._stops
-            if stop.start_ms <= last_ms
-            and (
-                stop.end_ms is None or start_ms < stop.end_ms + _BOOT_MS * stop.kind.is_loss_of_site
-            )
-        }
-        return [site for site in self._sites if site not in stopped]
+    def _best(self, start_ms: int, last_ms: int) -> list[int]:
+        """Return the sites that take connections throughout a span, or else the first to return."""
+        ready_ms = dict.fromkeys(self._sites, float(start_ms))
+        for stop in self._stops:
+            if stop.site is not None and stop.start_ms <= last_ms:
+                back_ms = (stop.end_ms or math.inf) + _BOOT_MS * stop.kind.is_loss_of_site
+                ready_ms[stop.site] = max(ready_ms[stop.site], back_ms)
+        return [site for site, at_ms in ready_ms.items() if at_ms == min(ready_ms.values())]
 
     def _meet(self, stop: SiteFault) -> None:
         least_ms, most_ms = self._experiment.notice_ms
         last, start_ms, end_ms = self._last, stop.start_ms, stop.end_ms or self._experiment.end_ms
-        if running := self._running(start_ms, start_ms + most_ms):
-            self._refuges[stop.site] = running[self._random.randrange(len(running))]
+        best = self._best(start_ms, start_ms + most_ms)
+        site = self._refuges[stop.site] = best[self._random.randrange(len(best))]
         if last.status is Status.OFFLINE or last.site != stop.site:
             return
         if stop.kind.is_loss_of_site and self._random.random() < _VANISHING:
-            at_ms = start_ms + _VANISHES_MS
-            self._drawn = deque(
-                [replace(last, at_ms=at_ms, verb=Verb.CRASH, status=Status.OFFLINE)]
-            )
+            crash = replace(last, verb=Verb.CRASH, status=Status.OFFLINE)
+            self._drawn = deque([replace(crash, at_ms=start_ms + _VANISHES_MS)])
             return
         at_ms = start_ms + self._random.randint(least_ms, most_ms)
-        site, delay_ms = self._refuges.get(stop.site, last.site), most_ms
-        if self._experiment.pinned or not running:
+        if self._experiment.pinned or site == last.site:
             at_ms, site = max(at_ms, end_ms), last.site
-            delay_ms = max(most_ms, at_ms - start_ms)
         if not stop.kind.is_loss_of_site and end_ms <= at_ms:  # Its connection has survived.
             self.stranded.append(Stranded(start_ms, end_ms, last.user, last.device))
             return
         self.stranded.append(Stranded(start_ms, at_ms, last.user, last.device))
-        later = (replace(one, at_ms=one.at_ms + delay_ms + _PAUSE_MS) for one in self._drawn)
+        delay_ms = max(most_ms, at_ms - start_ms) + _PAUSE_MS
+        later = (replace(one, at_ms=one.at_ms + delay_ms) for one in self._drawn)
         self._drawn = deque([replace(last, at_ms=at_ms, verb=Verb.MOVE, site=site), *later])

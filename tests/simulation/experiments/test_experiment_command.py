@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -97,6 +98,48 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
     assert (tmp_path / "report-compare/compare.html").exists()
 
 
+def test_a_sweep_gives_one_table_and_its_histories_can_be_judged_again(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "flap.toml").write_text(
+        'faults = ["2s cut a | b for 1s, 9s"]\nstrategies = "ttl"\nttl = "5s"\nusers = 20\n'
+    )
+    done = run_here("experiment", "flap.toml", "--out", "flap", "--no-plots")
+    assert done.returncode == 0, done.stderr
+    short, long = (read_report(tmp_path / "flap" / value).outcomes[0] for value in ("1s", "9s"))
+    assert short.median("wrong_actions") == 0 < long.median("wrong_actions")
+    assert (tmp_path / "flap/sweep.csv").exists()
+
+    for name, rules in (("same", []), ("lenient", ["--fresh", "12s"])):
+        done = run_here("experiment", "judge", "flap/9s", "--out", name, "--no-plots", *rules)
+        assert done.returncode == 0, done.stderr
+    same, lenient = (read_report(tmp_path / name).outcomes[0] for name in ("same", "lenient"))
+    assert same == long != lenient
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (
+            'faults = """\n10s cut a\n# 20s heal\n20s heal\n\n20s HEAL\n"""',
+            "line 6: fault = '20s heal'",
+        ),
+        (
+            'users = 5\nfaults = [\n "5s kill a",\n "9s restart b",\n]',
+            "line 4: .*site b is not killed",
+        ),
+        ('sites = 2\nfault = "5s cut a; 9s cut c"', "line 2: fault = '9s cut c': there are 2"),
+        ('faults = [\n"5s cut a for 1s, 2s",\n"9s cut a for 1s, 2s"]', "line 3: .*a second list"),
+        ('faults = [\n"5s cut a for 1s, 9s every 5s until 1m"]', "line 2: .*shorter than 'every'"),
+        ('faults = "5s cut a for 5s"\nfor = "1m"', "--duration has no effect with these faults"),
+    ],
+)
+def test_a_schedule_that_makes_no_sense_names_its_line(tmp_path, text, message):
+    (tmp_path / "mine.toml").write_text(text)
+    done = run_here("experiment", str(tmp_path / "mine.toml"), "--out", str(tmp_path / "out"))
+    assert (done.returncode, bool(re.search(message, done.stderr))) == (2, True), done.stderr
+    assert not (tmp_path / "out").exists()
+
+
 def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, monkeypatch):
     two = {name: TOPOLOGIES[name] for name in ("bridge", "lossy")}
     # First, or the command would import this module with two topologies for all later tests.
@@ -132,6 +175,10 @@ def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, m
         ("halves --trace taken --moves 5%", "--moves has no effect with --trace"),
         ("halves --trace-from 5s", "--trace-from has no effect without --trace"),
         ("list --users 5", "takes no arguments"),
+        ("custom", "must have a line"),
+        ("halves --for 5s,9s --moves 1%,2%", "sweep one value at a time"),
+        ("all --for 5s,9s", "all cannot sweep duration"),
+        ("judge taken --users 5", "only --fresh and --ghost-limit"),
     ],
 )
 def test_bad_input_gets_one_line_and_writes_nothing(tmp_path, monkeypatch, line, message):

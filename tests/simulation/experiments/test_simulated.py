@@ -11,9 +11,9 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.definition import Experiment, Strategy
 from presence_actors.lab.experiments.judge import judge
-from presence_actors.lab.experiments.results import Verdict
+from presence_actors.lab.experiments.results import RunResult, Verdict
 from presence_actors.lab.experiments.schedule import (
     TRAFFIC_STEP_MS,
     Action,
@@ -205,3 +205,48 @@ def test_a_history_is_the_same_in_another_process_with_other_hashes() -> None:
     history = _play(experiment, schedule)
     assert history.beliefs
     assert msgspec.json.decode(printed, type=History) == history
+
+
+def _judged(lines: str, strategy: Strategy = Strategy.OURS, **changes: object) -> RunResult:
+    given = {"users": 30, "actions": 2, "sites": 3, "one_zone": True, "cool_down_ms": 10_000}
+    experiment = Experiment(
+        topology="custom", faults=tuple(lines.split(";")), strategies=(strategy,), **given | changes
+    )
+    schedule = draw_schedule(experiment, 0)
+    return judge(experiment, schedule, play(experiment, schedule, lambda *_: None, strategy))
+
+
+@pytest.mark.parametrize(
+    ("lines", "one_zone"),
+    [
+        ("2s pause a for 4s; 8s power-off b for 5s", True),
+        pytest.param("2s kill a for 30s; 10s pause c for 30s", True, marks=pytest.mark.long),
+        pytest.param("2s power-off a b for 30s", True, marks=pytest.mark.long),
+        pytest.param("2s kill a for 5s; 9s cut c for 5s", False, marks=pytest.mark.long),
+    ],
+)
+def test_sites_that_stop_and_return_end_right_and_certain(lines: str, one_zone: bool) -> None:
+    changes = {"one_zone": one_zone, "second_devices": 0.3, "cool_down_ms": 120_000}
+    run = _judged(lines, Strategy.OURS_QUICK, **changes)
+    assert (run.verdict, run.measures["wrong_actions"]) == (Verdict.VALID, 0), run.findings
+    assert run.measures["unserved_s"] > 0 < run.measures["doubt_share"]
+
+
+@pytest.mark.long
+def test_the_minority_signs_off_only_devices_that_cannot_reach_another_site() -> None:
+    free, pinned = (
+        _judged("2s cut c for 40s", Strategy.OURS_QUICK, pinned=one) for one in (False, True)
+    )
+    assert (free.verdict, pinned.verdict) == (Verdict.VALID, Verdict.VALID)
+    assert free.measures["wrong_actions"] == 0 < pinned.measures["wrong_actions"]
+    assert free.measures["unserved_s"] < 1 < pinned.measures["unserved_s"]
+
+
+@pytest.mark.long
+def test_an_app_that_acts_on_a_goodbye_waits_less_in_a_cut() -> None:
+    plain, eager = (
+        _judged("2s cut b for 40s", strategy, sites=2, one_zone=False).measures
+        for strategy in (Strategy.OURS, Strategy.OURS_GOODBYE)
+    )
+    assert eager["leaves"] == plain["leaves"]
+    assert eager["wait_s"] < plain["wait_s"]

@@ -61,7 +61,7 @@ DEFAULTS: Final = Experiment(topology="")
 
 _SETTINGS: Final = ("settings", "knobs")
 #: Times or shares with commas between them, in the line of a fault.
-_LIST: Final = re.compile(r"\[?(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
+_LIST: Final = re.compile(r"\[?(?!\d+,\d+%)\b(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
 #: The shipped adapters once took their timeout from such a variable, and still accept it.
 _VARIABLES: Final = "RIVAL_"
 
@@ -228,7 +228,8 @@ def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noq
             return read(text)
         except ConfigError:
             parts = re.split(r",\s+" if re.search(r",\s", text) else ",", text.strip("[]"))
-            if len(parts) == 1 or not all(parts):
+            # 0,5 may be meant as a fraction.
+            if len(parts) == 1 or not all(parts) or re.fullmatch(r"\d+,\d+\D*", text):
                 raise
             try:
                 return {part: read(part) for part in parts}

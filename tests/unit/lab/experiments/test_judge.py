@@ -6,32 +6,39 @@ import pytest
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.results import (
-    APP_MEASURES,
     MEASURES,
     OFFLINE_COUNTS,
     Latency,
     Rule,
     Verdict,
 )
-from presence_actors.lab.experiments.schedule import Action, Belief, History, Status, Verb
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    Belief,
+    History,
+    Served,
+    Status,
+    Stranded,
+    Verb,
+)
 from presence_actors.lab.experiments.workload import draw_schedule
 
 OFFLINE, ONLINE, AWAY, DND, DOUBT, MARKED = Status
 A, B = 0, 1
 
 
-def act(seconds, verb, status, site=B):
-    return Action(round(seconds * 1_000), 0, verb, site, status)
+def act(seconds, verb, status, site=B, device=0):
+    return Action(round(seconds * 1_000), 0, verb, site, status, device)
 
 
 def show(seconds, site, status, why="a cause"):
     return Belief(round(seconds * 1_000), site, 0, status, why)
 
 
-def judged(actions, beliefs, *, topology="halves", initial=B, **observed):
-    experiment = Experiment(topology=topology, users=1)
+def judged(actions, beliefs, *, topology="halves", initial=B, stranded=(), given=(), **observed):
+    experiment = Experiment(topology=topology, users=1, **dict(given))
     schedule = msgspec.structs.replace(
-        draw_schedule(experiment, 0), initial=(initial,), actions=tuple(actions)
+        draw_schedule(experiment, 0), initial=(initial,), actions=tuple(actions), stranded=stranded
     )
     observed = {"traffic": [], "fault_hits": 1} | observed
     history = History(beliefs=sorted(beliefs, key=lambda belief: belief.at_ms), **observed)
@@ -257,7 +264,8 @@ def app(actions, *shown_at_a):
     """Return the app's measures, while site b shows each action at once."""
     at_b = [show(one.at_ms / 1_000, B, one.status) for one in actions]
     run = judged(actions, [*at_b, *(show(at, A, status) for at, status in shown_at_a)])
-    return [run.measures[key] for key in APP_MEASURES]
+    keys = "wrong_actions", "wrong_action_s", "leave_s", "longest_leave_s", "unreported_share"
+    return [run.measures[key] for key in keys]
 
 
 LEAVE, RETURN = act(20, Verb.SIGN_OFF, OFFLINE), act(50, Verb.SIGN_IN, ONLINE)
@@ -268,7 +276,7 @@ def test_a_wrong_action_stands_through_doubt_until_the_user_is_shown_again():
     assert app([], *shown) == [1, 42, None, None, None]
 
 
-def test_a_wrong_action_ends_with_a_real_leave_and_is_no_report_of_it():
+def test_a_wrong_action_ends_with_a_real_leave_for_which_the_app_then_need_not_wait():
     assert app([LEAVE], (15, OFFLINE)) == [1, 5, 0, 0, 0]
 
 
@@ -298,3 +306,95 @@ def test_a_ghost_that_reappears_is_as_long_as_it_is_shown_and_still_breaks_the_r
     ]
     run = judged([LEAVE], beliefs)
     assert (run.measures["longest_ghost_s"], broken(run)) == (0.9, [Rule.GHOST])
+
+
+def test_all_systems_wait_for_the_same_leaves_and_one_never_reported_counts_until_the_return():
+    def run(*at_a):
+        return judged([LEAVE, RETURN], [show(22, B, OFFLINE), show(50, B, ONLINE), *at_a])
+
+    early, late, never = run(show(15, A, OFFLINE)), run(show(30, A, OFFLINE)), run()
+    assert [one.waits_ms for one in (early, late, never)] == [
+        [0, 2_000],
+        [10_000, 2_000],
+        [None, 2_000],
+    ]
+    assert [one.measures["wait_s"] for one in (early, late, never)] == [1, 6, 16]
+    assert {one.measures["leaves"] for one in (early, late, never)} == {1}
+    # She was present for 10 + 50 s from the fault on, at two sites.
+    assert early.measures["mistake_rate"] == 30
+
+
+SECOND = act(2, Verb.SIGN_IN, ONLINE, site=A, device=1)
+
+
+def test_a_goodbye_is_no_leave_while_a_second_device_is_there():
+    run = judged([SECOND, LEAVE], [show(20, B, OFFLINE), show(71, B, ONLINE)])
+    assert (run.measures["wrong_actions"], run.measures["leaves"]) == (1, 0)
+    assert broken(run) == [Rule.FALSE_OFFLINE]
+
+
+def test_the_status_of_a_crashed_device_may_return_until_its_grace_ends():
+    actions = [SECOND, act(4, Verb.SET, DND), act(80, Verb.CRASH, OFFLINE, site=A, device=1)]
+    actions.append(act(82, Verb.SIGN_OFF, OFFLINE))
+
+    def shown(*changes):
+        return [show(at, site, status) for at, status in ((4, DND), *changes) for site in (A, B)]
+
+    assert not broken(judged(actions, shown((82, ONLINE), (95, OFFLINE))))
+    assert broken(judged(actions, shown((82, AWAY), (95, OFFLINE)))) == [Rule.LOST_UPDATE]
+
+
+def served(*changes):
+    return [Served(round(at * 1_000), 0, 0, is_served) for at, is_served in changes]
+
+
+@pytest.mark.parametrize(
+    ("service", "expected"),
+    [
+        (None, [None, None, None]),
+        (served((0, True), (54, True)), [1, 100, 4]),
+        (served((0, True), (15, False), (56, True)), [1, 0, 11]),
+    ],
+)
+def test_service_counts_logins_and_the_time_without_a_server(service, expected):
+    run = judged([LEAVE, RETURN], [], service=service)
+    assert [run.measures[key] for key in ("logins", "served_share", "unserved_s")] == expected
+
+
+def test_a_device_at_a_stopped_site_has_no_service_whatever_its_driver_believes():
+    run = judged([], [], stranded=(Stranded(10_000, 40_000, 0, 0),), service=served((0, True)))
+    assert run.measures["unserved_s"] == 30
+
+
+@pytest.mark.parametrize(
+    ("offline_s", "case", "rules"),
+    [
+        (41, "stranded", []),
+        (39, "stranded", [Rule.FALSE_OFFLINE]),
+        (41, "pinned", []),
+        (39, "pinned", [Rule.FALSE_OFFLINE]),
+        (41, "refused everywhere", [Rule.FALSE_OFFLINE]),
+    ],
+)
+def test_only_a_device_that_the_experiment_held_back_too_long_may_be_offline(
+    offline_s, case, rules
+):
+    run = judged(
+        [],
+        [show(offline_s, A, OFFLINE), show(71, A, ONLINE)],
+        stranded=(Stranded(10_000, 70_000, 0, 0),) * (case == "stranded"),
+        given={"pinned": case == "pinned"},
+        service=served((0, True), (10, False), (70, True)),
+        patience_ms=30_000,
+    )
+    assert (broken(run), run.measures["wrong_actions"]) == (rules, 1)
+
+
+@pytest.mark.parametrize(("cool_down_ms", "rules"), [(119_000, []), (120_000, [Rule.NO_AGREEMENT])])
+def test_doubt_may_last_two_minutes_after_a_restart(cool_down_ms, rules):
+    given = {
+        "faults": ("10s kill b for 5s",),
+        "strategies": ("ours",),
+        "cool_down_ms": cool_down_ms,
+    }
+    assert broken(judged([], [show(13, A, DOUBT)], topology="custom", given=given)) == rules

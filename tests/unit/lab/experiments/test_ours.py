@@ -8,8 +8,10 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
+from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.ours import (
     Recorder,
+    Route,
     cluster_config,
     impaired_pairs,
     read_status,
@@ -23,6 +25,7 @@ from presence_actors.lab.experiments.schedule import (
     SiteFaultKind,
     Status,
 )
+from presence_actors.lab.experiments.workload import draw_schedule
 
 
 def _frame(status: str, user: str = "u0", *, as_of: int | None = None) -> StatusFrame:
@@ -110,3 +113,16 @@ def test_the_recorder_keeps_only_changes_after_the_start() -> None:
         (1, Status.DOUBT),
         (3, Status.DND),
     ]
+
+
+def test_a_device_tries_one_site_after_the_other_only_once_it_was_sent_away():
+    schedule = draw_schedule(Experiment(topology="islands", users=1), 0)
+    route = Route(schedule, 1)
+    assert [route.dial(), route.dial()] == [1, 1]
+    route.note_sent_away()
+    assert [route.dial(), route.dial()] == [2, 0]
+    route.move(2)
+    assert route.dial() == 2
+    pinned = Route(draw_schedule(Experiment(topology="islands", users=1, pinned=True), 0), 1)
+    pinned.note_sent_away()
+    assert pinned.dial() == 1

@@ -8,8 +8,10 @@ from presence_actors.lab.experiments.command.parameters import (
     DEFAULTS,
     PARAMETERS,
     command_line,
+    experiment_of,
     read_file,
     read_flags,
+    sweep_of,
 )
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.workload import draw_schedule
@@ -37,6 +39,8 @@ def test_every_field_has_a_parameter_whose_default_reads_back():
         ("actions", ["0.5", "0.5/min", "30/h", "30 / H"], 0.5),
         ("skew", ["1.5s", "1500ms", "1.5 S"], 1_500),
         ("skew", ["0", "0s"], 0),
+        ("notice", ["20s-45s", "20s to 45s", "20s – 45s"], (20_000, 45_000)),
+        ("notice", ["1m"], (60_000, 60_000)),
         ("on", ["Ray"], Target.RAY),
         ("ttl", [["10s,1m"], ["10s", "1m", "60s"], ["10s, 1m,"]], (10_000, 60_000)),
         ("strategies", [["OURS", "ttl"]], (Strategy.OURS, Strategy.TTL)),
@@ -52,11 +56,13 @@ def test_values_are_read_as_people_write_them(name, texts, value):
     [
         ("duration", "60", "with its unit"),
         ("users", "1,5k", "whole number"),
+        ("actions", "0,5", "must be a rate"),
+        ("duration", "30s,60", "with its unit"),
         ("users", "2.5", "whole number"),
         ("loss", "20", "such as 20%"),
         ("actions", "nan", "must be a rate"),
         ("seed", "-1", "whole number"),
-        ("strategies", ["redis"], "ours, gossip, gossip-marked, ttl, lww"),
+        ("strategies", ["redis"], "ours-goodbye, gossip, gossip-marked, ttl, lww"),
     ],
 )
 def test_a_bad_flag_is_named(name, text, message):
@@ -111,7 +117,7 @@ def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
         ('topology = "halves"\nduration = 60', "line 2: duration = '60': .*with its unit"),
         ('topology = "halves"\nduration = 60s', "line 2: duration is not TOML"),
         ('topology = "halves"\nfor = "5s"\nduration = "6s"', "line 3: duration repeats"),
-        ('topology = "halves"\nusers = [100, 200]', "line 2: users = .*whole number"),
+        ('topology = "halves"\nusers = [100, 2.5]', "line 2: users = .*whole number"),
         ('topology = "halves"\nstrategies = ["ours", "phi.py"]', "line 2: .*on the command line"),
         ('topology = "halves"\n[a]\nstrategy = "lww, x=./p.py:f"', "line 3: .*on the command line"),
         ('topology = "halves"\n[settings]\nusers = 5', "line 3: users = .*is not a setting"),
@@ -127,8 +133,49 @@ def test_the_trace_of_a_file_is_beside_that_file(tmp_path):
     assert read_file(path)["trace"] == str(tmp_path / "Monday.csv")
 
 
-def test_the_three_examples_are_experiments():
-    paths = list((ROOT / "examples/experiments").glob("*.toml"))
-    assert len(paths) == 3
-    for path in paths:
-        assert draw_schedule(Experiment(**read_file(path)), 0).actions
+def test_the_examples_are_experiments():
+    paths = list((ROOT / "examples").glob("*/*.toml"))
+    paths = [one for one in paths if one.parent.name in ("experiments", "rivals")]
+    assert len(paths) >= 3
+    for fields in map(read_file, paths):
+        sweep = sweep_of(fields)
+        for experiment in sweep[1].values() if sweep else [experiment_of(fields)]:
+            assert draw_schedule(experiment, 0).actions
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "field", "values"),
+    [
+        ('topology = "halves"\nfor = ["30s", "1m"]', "duration", "duration_ms", [30_000, 60_000]),
+        ('topology = "halves"\nusers = "100, 1,000"', "users", "users", [100, 1_000]),
+        (
+            'topology = "halves"\n[settings]\nlease = ["10s", "30s"]',
+            "lease",
+            "settings",
+            [{"lease_ms": 10_000}, {"lease_ms": 30_000}],
+        ),
+        (
+            'faults = ["5s cut a for [2s, 4s]  # flaps", "20s cut b for 1s"]',
+            "5s cut a for …",
+            "faults",
+            [(f"5s cut a for {span}", "20s cut b for 1s") for span in ("2s", "4s")],
+        ),
+    ],
+)
+def test_a_list_sweeps_a_value_and_one_line_repeats_that(tmp_path, text, name, field, values):
+    swept, experiments = sweep_of(read_file(file_with(tmp_path, text)))
+    assert swept.name == name
+    assert [getattr(one, field) for one in experiments.values()] == values
+    _, _, topology, *words = shlex.split(command_line(next(iter(experiments.values())), swept))
+    flags = {flag[2:]: value for flag, value in zip(words[::2], words[1::2], strict=True)}
+    knobs = [flags.pop("knob")] if "knob" in flags else []
+    assert sweep_of({"topology": topology, **read_flags(flags, knobs)})[1] == experiments
+
+
+def test_the_line_repeats_a_run_with_the_arguments_and_variables_of_an_adapter(monkeypatch):
+    monkeypatch.setenv("RIVAL_TTL_S", "7")
+    fields = read_flags({"system": ["slow=./fence.mjs --lease 65s"], "on": "sim"}, [])
+    assert command_line(experiment_of({"topology": "halves", **fields})) == (
+        "RIVAL_TTL_S=7 presence experiment halves --on sim --seed 0 --strategies ours "
+        "--systems 'slow=./fence.mjs --lease 65s'"
+    )

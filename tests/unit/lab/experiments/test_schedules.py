@@ -1,3 +1,4 @@
+import hashlib
 from itertools import combinations
 
 import pytest
@@ -5,7 +6,7 @@ import pytest
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import Experiment, Target
 from presence_actors.lab.experiments.schedule import Status, Verb
-from presence_actors.lab.experiments.topologies import TOPOLOGIES, topology_named
+from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES, topology_named
 from presence_actors.lab.experiments.workload import draw_schedule
 
 
@@ -131,4 +132,108 @@ def test_the_devices_of_a_lost_site_move_or_vanish_and_none_returns_there(topolo
         sites[one.user] = None if one.status is Status.OFFLINE else one.site
     assert 2 not in sites.values()
     assert 25 < len(vanished) < 55
-    assert schedule.watched_sites == range(2)
+    assert schedule.watched_sites == [0, 1]
+
+
+#: Of the faults and actions that release 0.3.0 drew.
+RELEASED = {
+    "halves": "e1846a0940a5",
+    "majority": "17b483aa7c8d",
+    "islands": "e8c3f45390b4",
+    "bridge": "aeaad05e9893",
+    "one-way": "9e5dba7a12d3",
+    "flapping": "f99b760dbd20",
+    "lossy": "1e001f7fc8fe",
+    "slow": "c78cb63cfb85",
+    "gateway-cut": "164c5f22fd75",
+    "client-cut": "764b06f3d114",
+    "zone-cut": "c0c2cc8f9199",
+    "staged-heal": "8c7b48f8a534",
+    "never-heal": "a35936d8b592",
+    "kill": "a24a40fa1e5b",
+    "power-off": "f9f767742035",
+}
+
+
+@pytest.mark.parametrize("name", RELEASED)
+def test_a_seed_gives_the_faults_and_actions_of_the_last_release(name):
+    digest, sites = hashlib.sha256(), (TOPOLOGIES | LOSSES)[name].sites + 2
+    odd = {"seed": 7, "sites": sites, "duration_ms": 47_000, "period_ms": 9_001, "actions": 4}
+    for more in ({}, odd | {"warm_up_ms": 3_500, "loss": 0.35, "delay_ms": 75}):
+        drawn = schedule(name, strategies=("ours",), users=60, **more)
+        faults = [
+            (one.kind.value, one.start_ms, one.end_ms, one.links, one.site, float(one.amount))
+            for one in drawn.faults
+        ]
+        actions = [(a.at_ms, a.user, a.verb.value, a.site, int(a.status)) for a in drawn.actions]
+        digest.update(repr((faults, actions, drawn.initial, drawn.end_ms)).encode())
+    assert digest.hexdigest()[:12] == RELEASED[name]
+
+
+def custom(lines, **parameters):
+    parameters = {"strategies": ("ours",), "sites": 3, "actions": 4} | parameters
+    return schedule("custom", faults=tuple(lines.split(";")), **parameters)
+
+
+def test_second_devices_leave_the_first_ones_as_they_were():
+    one, two = schedule(), schedule(second_devices=0.3)
+    assert one.actions == tuple(action for action in two.actions if not action.device)
+    assert 45 < len({action.user for action in two.actions if action.device}) < 75
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "10s power-off a b for 20s",
+        "10s kill b; 12s power-off c; 40s restart b; 45s kill a for 5s",
+        "5s pause a for 3s every 10s until 30s; 31s pause b for 20s",
+        "10s kill a b c for 10s",
+        "10s kill a b for 10s; 10s power-off c",
+    ],
+)
+@pytest.mark.parametrize("pinned", [False, True])
+def test_each_action_is_possible_whichever_sites_stop(lines, pinned):
+    drawn = custom(lines, second_devices=0.5, pinned=pinned, notice_ms=(2_000, 9_000))
+    sites = {(user, 0): site for user, site in enumerate(drawn.initial)}
+    for action in drawn.actions:
+        before = sites.get(action.key)
+        assert (before is None) == (action.verb is Verb.SIGN_IN)
+        assert action.verb in (Verb.SIGN_IN, Verb.MOVE) or action.site == before
+        sites[action.key] = None if action.status is Status.OFFLINE else action.site
+    assert set(sites.values()) <= {None, *drawn.watched_sites} or pinned
+
+
+def test_devices_take_the_given_time_to_notice_and_do_not_notice_a_shorter_pause():
+    lost = custom("10s power-off a", notice_ms=(20_000, 45_000), actions=0)
+    moves = [one.at_ms - 10_000 for one in lost.actions if one.verb is Verb.MOVE]
+    assert 20_000 <= min(moves) < 25_000
+    assert 40_000 < max(moves) <= 45_000
+    assert sorted(one.end_ms - one.start_ms for one in lost.stranded) == moves
+    assert lost.watched_sites == [1, 2]
+    paused = custom("10s pause a for 15s", notice_ms=(20_000, 45_000), actions=0)
+    assert not paused.actions
+    assert {(one.start_ms, one.end_ms) for one in paused.stranded} == {(10_000, 25_000)}
+
+
+def test_a_pinned_device_returns_with_its_site():
+    drawn = custom("10s kill b for 30s", pinned=True, actions=0)
+    moves = {(one.at_ms, one.site) for one in drawn.actions if one.verb is Verb.MOVE}
+    assert moves == {(40_000, 1)}
+
+
+def test_a_run_cools_down_after_its_last_fault_or_the_counted_part_of_an_endless_one():
+    assert custom("10s cut a for 5s; 20s cut b; 50s heal").end_ms == 80_000
+    assert custom("10s cut a for 5s; 20s kill b", duration_ms=40_000).end_ms == 90_000
+
+
+@pytest.mark.parametrize(
+    ("parameters", "message"),
+    [
+        ({"zones": 2}, "must divide the number of sites, which is 3"),
+        ({"strategies": ("ttl",)}, "a model has no machine"),
+        ({"notice_ms": (5_000, 1_000)}, "notice"),
+    ],
+)
+def test_a_schedule_must_fit_its_sites_and_strategies(parameters, message):
+    with pytest.raises(ConfigError, match=message):
+        custom("10s kill a", **parameters)
