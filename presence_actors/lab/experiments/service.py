@@ -47,24 +47,25 @@ def measure_service(
 def held_back(
     experiment: Experiment, schedule: Schedule, history: History
 ) -> dict[DeviceKey, list[Span]]:
-    """Return when the experiment itself kept devices away for longer than the system waits.
+    """Return when the experiment itself kept devices away for longer than ours promises to wait.
 
-    A device is kept away until it notices a stopped site, and while it is refused at the site to
-    which it is pinned. No system can tell that from a leave.
+    A device may be too slow to notice a stopped site. And one that is pinned to a site that refuses
+    it during a fault is as one without a network. No system can tell either from a leave.
     """
-    spans = [(one.key, Span(one.start_ms, one.end_ms)) for one in schedule.stranded]
+    if history.patience_ms is None:
+        return {}
+    spans = [(one.key, one.start_ms + history.patience_ms, one.end_ms) for one in schedule.stranded]
     if experiment.pinned and history.service is not None:
-        healed_ms = (schedule.heal_ms or schedule.end_ms) + experiment.fresh_ms
+        first_ms, last_ms = schedule.fault_ms, schedule.heal_ms or schedule.end_ms
         spans += [
-            (key, Span(max(gap.start_ms, schedule.fault_ms), min(gap.end_ms, healed_ms)))
+            (key, max(gap.start_ms, first_ms) + experiment.fresh_ms, min(gap.end_ms, last_ms))
             for key, _, gaps in _visits(schedule, history.service)
             for gap in gaps
         ]
     found: dict[DeviceKey, list[Span]] = {}
-    for key, (start_ms, end_ms) in spans:
-        if history.patience_ms is not None and start_ms + history.patience_ms < end_ms:
-            late = Span(start_ms + history.patience_ms, end_ms + experiment.fresh_ms)
-            found.setdefault(key, []).append(late)
+    for key, start_ms, end_ms in spans:
+        if start_ms < end_ms:
+            found.setdefault(key, []).append(Span(start_ms, end_ms + experiment.fresh_ms))
     return found
 
 

@@ -371,8 +371,8 @@ def test_a_device_at_a_stopped_site_has_no_service_whatever_its_driver_believes(
     [
         (41, "stranded", []),
         (39, "stranded", [Rule.FALSE_OFFLINE]),
-        (41, "pinned", []),
-        (39, "pinned", [Rule.FALSE_OFFLINE]),
+        (16, "pinned", []),
+        (14, "pinned", [Rule.FALSE_OFFLINE]),
         (41, "refused everywhere", [Rule.FALSE_OFFLINE]),
     ],
 )
