@@ -1,25 +1,69 @@
 #!/usr/bin/env node
 // Redis with TTLs: each record is a key, which its server refreshes at a third of its TTL.
-import { run } from "./lib/adapter.mjs"
+// Servers read a key when Redis announces its change or its expiry. After a lost connection, they
+// write all their keys at once, and read all others.
+import { run, ttlOption } from "./lib/adapter.mjs"
+import { keyOf } from "./lib/records.mjs"
 import { connectRedis, redisVersion, startRedis } from "./lib/redis.mjs"
+import { serveUnguarded } from "./lib/unguarded.mjs"
 
-const TTL_S = Number(process.env.RIVAL_TTL_S ?? 30)
+const EVENTS = ["__keyevent@0__:set", "__keyevent@0__:expired"]
 
-run(async ({ site, addresses, records }) => {
-  startRedis(site, addresses)
-  const redis = await connectRedis(addresses)
-  let refreshAt = 0
-  return {
-    version: `${redisVersion()}, with keys that expire after ${TTL_S} s`,
-    whyAbsent: `the key expired after ${TTL_S} s without a refresh`,
+run(ttlOption(30), async (server, { ttl }) => {
+  // With the usual effort, Redis would announce an expiry seconds late.
+  startRedis(server, "--notify-keyspace-events", "E$x", "--active-expire-effort", "10")
+  const [redis, subscriber] = await Promise.all([server, server].map(connectRedis))
+  const [copy, outdated] = [new Map(), new Set()]
+  let [found, isWhole, refreshAt] = [[], false, 0]
 
-    async exchange(changed, users) {
-      const isRefresh = performance.now() >= refreshAt
-      const write = (user) => redis.setex(`${user}:${site}`, TTL_S, JSON.stringify([user, records.get(user)]))
-      await Promise.all((isRefresh ? [...records.keys()] : changed).map(write))
-      if (isRefresh) refreshAt = performance.now() + (TTL_S * 1_000) / 3
-      const keys = addresses.flatMap((_, at) => Array.from({ length: users }, (_, user) => `${user}:${at}`))
-      return (await redis.mget(keys)).filter(Boolean).map((value) => JSON.parse(value))
-    },
+  subscriber.on("message", (_, key) => {
+    outdated.add(key)
+    server.wake()
+  })
+  for (const client of [redis, subscriber]) {
+    client.on("close", () => (isWhole = false)).on("ready", () => server.wake())
   }
+
+  const path = (record) => `${keyOf(record)}:${server.site}`
+  const write = (record) => redis.set(path(record), JSON.stringify(record), "PX", ttl)
+  const extend = async (record) => (await redis.pexpire(path(record), ttl)) || write(record)
+
+  async function refresh(each) {
+    await Promise.all([...server.records.values()].map(each))
+    refreshAt = performance.now() + ttl / 3
+  }
+
+  async function restore() {
+    await refresh(write)
+    await subscriber.subscribe(...EVENTS)
+    copy.clear()
+    for (const key of await redis.keys("*")) outdated.add(key)
+  }
+
+  async function read() {
+    const keys = [...outdated]
+    outdated.clear()
+    const values = keys.length > 0 ? await redis.mget(keys) : []
+    values.forEach((value, index) => (value ? copy.set(keys[index], JSON.parse(value)) : copy.delete(keys[index])))
+    found = [...copy.values()]
+  }
+
+  return serveUnguarded(server, {
+    version: `${redisVersion()}, with keys that expire after ${ttl / 1_000} s`,
+    whyAbsent: `the key expired after ${ttl / 1_000} s without a refresh, or Redis had lost it`,
+
+    async exchange(changed) {
+      const wasWhole = isWhole
+      isWhole = true
+      try {
+        await (wasWhole ? Promise.all(changed.map(write)) : restore())
+        if (performance.now() >= refreshAt) await refresh(extend)
+        if (!wasWhole || outdated.size > 0) await read()
+      } catch (error) {
+        isWhole = false
+        throw error
+      }
+      return found
+    },
+  })
 })

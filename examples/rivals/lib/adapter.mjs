@@ -1,119 +1,52 @@
-// What the rivals share: devices, a grace period, and the protocol of docs/rivals.md.
-//
-// Each server has a record `{ epoch, status }` for each user who has connected to it. A device's
-// epoch grows with each connection, and of all servers' records the greatest epoch counts. So a
-// device that moves causes no leave. The rivals differ only in how servers share these records.
-import { execFileSync, spawn } from "node:child_process"
-import { createRequire } from "node:module"
-import { createInterface } from "node:readline"
-import { setTimeout as sleep } from "node:timers/promises"
-import { Server } from "socket.io"
-import { io as connect } from "socket.io-client"
+// The entry of each rival: reads the command line of docs/rivals.md, and serves or drives.
+import { parseArgs } from "node:util"
+import { setFlagsFromString } from "node:v8"
+import { drive } from "./driver.mjs"
+import { Server } from "./server.mjs"
 
-const PORT = 4000
-/** That of presence-actors. */
-const GRACE_MS = 15_000
-const POLL_MS = 500
-/** A later answer may be from before a cut, so the server rather says that it cannot tell. */
-export const ANSWER_MS = 3_000
-
-const print = (line) => console.log(JSON.stringify(line))
-
-export const packageVersion = (name) =>
-  createRequire(import.meta.url)(`../node_modules/${name}/package.json`).version
-
-export const programVersion = (name) =>
-  execFileSync(name, ["--version"], { encoding: "utf8" }).match(/\d+\.\d+\.\d+/)[0]
-
-/** Runs a program with its output on standard error, and exits when that does. */
-export function start(program, ...options) {
-  spawn(program, options, { stdio: ["ignore", 2, 2] }).on("exit", () => process.exit(1))
-}
+const UNITS_MS = { ms: 1, s: 1_000, m: 60_000, min: 60_000 }
 
 /**
- * Runs the adapter. `open({ site, addresses, io, records })` returns the rival's part:
- * its `version`, `whyAbsent`, and `exchange(changed, users)`, which stores the records of the
- * changed users and returns `[user, record]` of all servers. It is called after each change, and
- * twice a second.
+ * Runs the adapter. `times` has each option as `name: { usual, least }`, with values such as "30s".
+ * `serve(server, times)` is the rival's part, and gets the options in milliseconds.
  */
-export function run(open) {
-  const [verb, number, ...addresses] = process.argv.slice(2)
-  if (verb === "serve") return serve(Number(number), addresses, open)
-  if (verb === "drive") return drive(Number(number), addresses)
-  console.error("This is an adapter: give it to `presence experiment halves --system`.")
-  process.exit(2)
+export function run(times, serve) {
+  // In a run of minutes, optimizing the code takes more time than it saves.
+  setFlagsFromString("--no-opt")
+  const { verb, number, addresses, timesMs } = readCommand(times)
+  const facts = JSON.parse(process.env.PRESENCE_EXPERIMENT ?? "{}")
+  const { zones = addresses.map((_, site) => site), pinned = false, grace_s: graceS = 15 } = facts
+  if (verb === "drive") return drive({ users: number, addresses, pinned })
+  return serve(new Server({ site: number, addresses, zones, graceMs: graceS * 1_000 }), timesMs)
 }
 
-async function serve(site, addresses, open) {
-  const io = new Server({ transports: ["websocket"] })
-  const records = new Map()
-  const rival = await open({ site, addresses, io, records })
-  let changed = new Set()
-  let wake = () => {}
-  let watcher
+/** Returns the option `--ttl`, for which the variable RIVAL_TTL_S may stand in. */
+export const ttlOption = (seconds) => ({ ttl: { usual: `${process.env.RIVAL_TTL_S ?? seconds}s`, least: "2s" } })
 
-  io.listen(PORT).on("connection", (socket) => {
-    const { user, epoch, status, users } = socket.handshake.auth
-    if (users) return (watcher = { socket, users })
-    const set = (status) => {
-      if (records.get(user)?.epoch > epoch) return
-      records.set(user, { epoch, status })
-      changed.add(user)
-      wake()
-    }
-    set(status)
-    socket.on("set", (status, done) => done(set(status)))
-    socket.on("disconnect", () => setTimeout(set, GRACE_MS, "offline"))
-  })
-
-  for (let isReady = false; ; ) {
-    const [writing, users] = [changed, watcher?.users ?? 1]
-    changed = new Set()
-    try {
-      const found = await rival.exchange([...writing], users)
-      watcher?.socket.emit("view", view(found, users), rival.whyAbsent)
-      if (!isReady) print({ ready: (isReady = true), version: rival.version })
-      if (changed.size === 0) await new Promise((go) => setTimeout((wake = go), POLL_MS))
-    } catch (error) {
-      console.error(error.message)
-      writing.forEach((user) => changed.add(user))
-      watcher?.socket.emit("view", Array(users).fill("doubt"))
-      await sleep(POLL_MS)
-    }
+function readCommand(times) {
+  const names = Object.keys(times)
+  try {
+    const options = Object.fromEntries(names.map((name) => [name, { type: "string" }]))
+    const { values, positionals } = parseArgs({ options, allowPositionals: true })
+    const timesMs = Object.fromEntries(names.map((name) => [name, readTime(name, values[name], times[name])]))
+    const [verb, number, ...addresses] = positionals
+    if (verb !== "serve" && verb !== "drive") throw new Error("This is an adapter for `presence experiment --system`.")
+    return { verb, number: Number(number), addresses, timesMs }
+  } catch (error) {
+    const known = names.map((name) => `--${name} ${times[name].usual}`).join(", ")
+    console.error(`${error.message}\n${known ? `Its options, with their defaults: ${known}` : "It has no options."}`)
+    process.exit(2)
   }
 }
 
-/** Returns the status of each user, or null if no server has a record. */
-function view(found, users) {
-  const newest = Array(users).fill(null)
-  for (const [user, record] of found) if (!(newest[user]?.epoch > record.epoch)) newest[user] = record
-  return newest.map((record) => record?.status ?? null)
+function readTime(name, given, { usual, least }) {
+  const text = given ?? usual
+  if (Number.isNaN(toMs(text))) throw new Error(`--${name} must be a time such as 30s or 2m, and is "${text}".`)
+  if (toMs(text) < toMs(least)) throw new Error(`--${name} must be at least ${least}, and is ${text}.`)
+  return toMs(text)
 }
 
-async function drive(users, addresses) {
-  const dial = (site, auth) =>
-    connect(`ws://${addresses[site]}:${PORT}`, { auth, forceNew: true, transports: ["websocket"] })
-
-  addresses.forEach((_, site) => {
-    const last = []
-    dial(site, { users }).on("view", (statuses, whyAbsent) =>
-      statuses.forEach((status, user) => {
-        const shown = status ?? "offline"
-        const why = status ? "this was the newest record that the server could read" : whyAbsent
-        if (shown !== last[user]) print({ site, user, shown: (last[user] = shown), why })
-      }),
-    )
-  })
-
-  const devices = []
-  let epoch = 0
-  for await (const line of createInterface({ input: process.stdin })) {
-    const { do: verb, user, site, status } = JSON.parse(line)
-    const device = devices[user]
-    if (verb === "ping") print({ ready: true })
-    else if (verb === "set") device.emit("set", status, () => {})
-    else if (verb === "sign-off") device.emit("set", status, () => device.close())
-    else device?.close()
-    if (verb === "sign-in" || verb === "move") devices[user] = dial(site, { user, status, epoch: ++epoch })
-  }
+function toMs(text) {
+  const [, amount, unit] = text.match(/^(\d+(?:\.\d+)?)(ms|s|m|min)$/) ?? []
+  return Math.round(amount * UNITS_MS[unit])
 }

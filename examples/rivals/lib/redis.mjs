@@ -1,15 +1,16 @@
 // One Redis at the first site, and clients that notice a cut and return as soon as it heals.
 import Redis from "ioredis"
-import { ANSWER_MS, programVersion, start } from "./adapter.mjs"
+import { programVersion, start } from "./programs.mjs"
+import { ANSWER_MS } from "./unguarded.mjs"
 
 export const redisVersion = () => `Redis ${programVersion("redis-server")}`
 
-/** The machines' network is private, so this Redis needs no password. */
-export function startRedis(site, [address]) {
-  if (site === 0) start("redis-server", "--bind", address, "--protected-mode", "no", "--save", "")
+/** The machines' network is private, so this Redis needs no password. It restarts empty. */
+export function startRedis({ site, addresses: [address] }, ...options) {
+  if (site === 0) start("redis-server", "--bind", address, "--protected-mode", "no", "--save", "", ...options)
 }
 
-export async function connectRedis([host]) {
+export async function connectRedis({ addresses: [host] }) {
   const client = new Redis({
     host,
     enableAutoPipelining: true,

@@ -1,9 +1,11 @@
 """Systems under `presence experiment --system`: a toy, mute ones, and broken adapters."""
 
+import json
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 from pathlib import Path
 
 import psutil
@@ -12,11 +14,14 @@ from msgspec.structs import replace
 
 from presence_actors.lab.experiments import real
 from presence_actors.lab.experiments.definition import Experiment, Target
+from presence_actors.lab.experiments.own_system import own_systems
 from presence_actors.lab.experiments.real import adapter
 from presence_actors.lab.experiments.real.network import why_unavailable
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.results import ranked, says_too_little
-from presence_actors.lab.experiments.schedule import StrategyFailed
+from presence_actors.lab.experiments.runner import run_trial, trials_of
+from presence_actors.lab.experiments.schedule import Action, Status, StrategyFailed, Verb
+from presence_actors.lab.experiments.service import measure_service
 from presence_actors.lab.experiments.workload import draw_schedule
 from tests.command_line import run_here
 from tests.integration.machines.conftest import require
@@ -29,8 +34,9 @@ READY = """echo '{"ready":true}'"""
 SERVE = f"{READY}; sleep 600"
 
 
-def driver(on_action=":"):
-    return f"while read -r line; do case $line in *ping*) {READY};; *) {on_action};; esac; done"
+def driver(on_action=":", can=()):
+    ready = f"echo '{json.dumps({'ready': True, 'can': can})}'" if can else READY
+    return f"while read -r line; do case $line in *ping*) {ready};; *) {on_action};; esac; done"
 
 
 def showing(shown, users=range(1)):
@@ -81,6 +87,101 @@ def test_a_broken_adapter_gets_an_error_and_no_history(script, monkeypatch, erro
     assert failure.value.calls == (["no licence"] if "3" in error else [])
 
 
+def short(*faults, **more):
+    times = {"duration_ms": 1_000, "fresh_ms": 1_000, "cool_down_ms": 2_000}
+    return Experiment(
+        topology="custom", faults=faults, users=1, strategies=("ttl",), **times | more
+    )
+
+
+def play(path, experiment, *actions):
+    """Play only these actions of one user, who starts at the first site."""
+    schedule = replace(draw_schedule(experiment, 0), initial=(0,), actions=actions, stranded=())
+    return schedule, real.play_system(path, experiment, schedule, lambda *_: None)
+
+
+def last_words(path, arguments="", **more):
+    """Return the standard error of an adapter that exits at once."""
+    experiment = replace(
+        short("1s cut a", **more), strategies=(), systems=(f"x={path} {arguments}",)
+    )
+    (trial,) = trials_of(experiment, systems=own_systems(experiment, []))
+    return run_trial(trial).run.calls
+
+
+def test_an_adapter_gets_its_arguments_before_the_verb(script):
+    path = script("telling", ":", 'printf "%s\\n" "$1" "$2" "$3" >&2; exit 3')
+    assert last_words(path, "--name 'two words'") == ["--name", "two words", "serve"]
+
+
+def test_an_adapter_is_told_the_deployment(script):
+    path = script("telling", 'echo "$PRESENCE_EXPERIMENT" >&2; exit 3', ":")
+    (facts,) = last_words(path, sites=4, zones=2, pinned=True)
+    assert json.loads(facts) == {"zones": [0, 0, 1, 1], "pinned": True, "grace_s": 15}
+
+
+def test_an_adapter_gets_our_variables_except_those_of_proxies(script, monkeypatch):
+    for name in ("HTTP_PROXY", "https_proxy", "ALL_PROXY", "RIVAL_NOTE"):
+        monkeypatch.setenv(name, "http://127.0.0.1:9")
+    path = script("telling", "env | grep '127.0.0.1:9$' >&2; exit 3", ":")
+    assert last_words(path) == ["RIVAL_NOTE=http://127.0.0.1:9"]
+
+
+SECOND_DEVICE = Action(500, 0, Verb.SIGN_IN, 1, Status.ONLINE, device=1)
+
+
+@pytest.mark.parametrize(
+    ("fault", "actions", "error"),
+    [
+        ("1s cut a", [SECOND_DEVICE], r'has second devices, .* "can":\["devices"\]'),
+        ("1s kill b for 1s", [], r'has a restart, .* "can":\["restart"\]'),
+    ],
+    ids=["devices", "restart"],
+)
+def test_an_adapter_is_not_asked_for_more_than_it_can(script, fault, actions, error):
+    with pytest.raises(StrategyFailed, match=error):
+        play(script("old", SERVE, driver()), short(fault), *actions)
+
+
+def test_an_old_adapter_gets_the_orders_of_its_time_and_no_measure_of_service(script, tmp_path):
+    noting = driver(f'echo "$line" >> {tmp_path}/orders; {showing("online")}')
+    _, history = play(script("old", SERVE, noting), short("1s cut a"))
+    order = json.loads((tmp_path / "orders").read_text())
+    assert order == {"do": "sign-in", "user": 0, "site": 0, "status": "online"}
+    assert history.service is None
+
+
+def test_a_paused_server_stands_still_and_goes_on(script, tmp_path):
+    ticking = f"{READY}; while sleep 0.1; do date +%s.%N >> {tmp_path}/ticks-$2; done"
+    play(script("ticking", ticking, driver(showing("online"))), short("1s pause b for 2s"))
+    ticks = ((tmp_path / f"ticks-{site}").read_text().split() for site in (0, 1))
+    running, paused = (max(b - a for a, b in pairwise(map(float, one))) for one in ticks)
+    assert running < 1.5 < paused
+
+
+@pytest.mark.parametrize("verb", ["kill", "power-off"])
+def test_a_restarted_server_has_its_disk_and_gets_a_new_watcher(script, tmp_path, verb):
+    counting = f"echo start >> starts; cp starts {tmp_path}/starts-$2; {SERVE}"
+    watching = (
+        f"""case $line in *'"watch","site":1'*) {showing("away")};; *) {showing("online")};; esac"""
+    )
+    path = script("counting", counting, driver(watching, can=["restart"]))
+    _, history = play(path, short(f"1s {verb} b for 1s"))
+    assert [(tmp_path / f"starts-{site}").read_text().count("start") for site in (0, 1)] == [1, 2]
+    assert [one.shown for one in history.beliefs if one.site == 1] == [Status.DOUBT, Status.AWAY]
+
+
+def test_service_is_measured_for_each_device(script):
+    serving = """echo '{"user":0,"device":0,"served":true}'"""
+    on_action = f"""{showing("online")}; case $line in *'"device":0'*) {serving};; esac"""
+    path = script("choosy", SERVE, driver(on_action, can=["devices", "service"]))
+    experiment = short("1s cut a for 2s")
+    schedule, history = play(path, experiment, replace(SECOND_DEVICE, at_ms=2_000))
+    # The first device lacks nothing, and the second the fault's last second.
+    expected = {"logins": 1, "served_share": 0, "unserved_s": 0.5}
+    assert measure_service(experiment, schedule, history) == expected
+
+
 def experiment(topology, out, *systems, prefix=(), options=()):
     words = "--users 20 --actions 12 --crashes 0% --warm-up 1s --for 12s --cool-down 4s --fresh 2s"
     command = [*prefix, sys.executable, "-m", "presence_actors.cli", "experiment", topology]
@@ -107,6 +208,31 @@ def test_a_toy_gets_a_report_in_which_mute_systems_come_last(script, tmp_path):
     ]
     assert order[0].median("wrong_actions") > 0
     assert [one.label for one in report.failures] == ["broken"]
+
+
+def oracle(can=(), ignored="nothing"):
+    """Return a driver that shows each order at both sites at once, and so is never wrong."""
+    shown = r"\n".join(rf'{{"site":{site},"user":\1,"shown":"\2"}}' for site in (0, 1))
+    rules = (
+        f"/ping/c{json.dumps({'ready': True, 'can': can})}",
+        f"/{ignored}/d",
+        f's/.*"user":([0-9]+).*"status":"([a-z]+)".*/{shown}/',
+    )
+    return f"{showing('offline', range(20))}; sed -uE " + " ".join(f"-e '{one}'" for one in rules)
+
+
+@pytest.mark.long
+def test_refusing_all_logins_or_reporting_no_leave_does_not_come_first(script, tmp_path):
+    refusing = script("refusing", SERVE, oracle(can=["service"]))
+    keeping = script("keeping", SERVE, oracle(ignored="sign-off"))
+    done = experiment("halves", tmp_path / "out", refusing, keeping, TOY)
+    assert done.returncode == 0, done.stderr
+    first, *others = ranked(read_report(tmp_path / "out").outcomes)
+    assert (first.label, first.median("wrong_actions") > 0) == ("toy", True)
+    assert [one.median("wrong_actions") for one in others] == [0, 0]
+    by_label = {one.label: one for one in others}
+    assert by_label["refusing"].median("served_share") == 0
+    assert by_label["keeping"].median("unreported_share") == 100
 
 
 @pytest.mark.long

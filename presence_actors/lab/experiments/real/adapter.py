@@ -79,8 +79,10 @@ class _Call:
 
     def wake(self) -> None:
         """Continue the process outside the machine, which stops itself when its child is paused."""
+        # `send_signal` would reap a process that has just ended, before asyncio can.
         with contextlib.suppress(ProcessLookupError):
-            self.process.send_signal(signal.SIGCONT)
+            if self.process.returncode is None:
+                os.kill(self.process.pid, signal.SIGCONT)
 
     async def read(self, take: Callable[[_Line], None]) -> None:
         """Read until the output ends. `take` raises `ValueError` for a line that it refuses."""

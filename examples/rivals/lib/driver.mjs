@@ -1,0 +1,136 @@
+// The devices and the watchers of all rivals, which follow the orders of docs/rivals.md.
+import { connect } from "node:net"
+import { DEVICE_PORT, PULSE_MS, WATCHER_PORT, onLines, print, send } from "./wire.mjs"
+
+const DIAL_MS = 1_000
+const RETRY_MS = 250
+
+const dial = (host, port) => connect({ host, port, noDelay: true }).on("error", () => {})
+
+export function drive({ users, addresses, pinned }) {
+  const watchers = addresses.map((address, site) => new Watcher(site, address, users))
+  const devices = Array.from({ length: users }, (_, user) =>
+    [0, 1].map((device) => new Device({ user, device }, addresses, pinned)),
+  )
+  const orders = {
+    ping: () => print({ ready: true, can: ["devices", "service", "restart"] }),
+    watch: ({ site }) => watchers[site].reconnect(),
+    "sign-in": ({ site, status }, device) => device.goTo(site, status),
+    move: ({ site, status }, device) => device.goTo(site, status),
+    set: ({ status }, device) => device.set(status),
+    "sign-off": (_, device) => device.signOff(),
+    crash: (_, device) => device.hangUp(),
+  }
+  onLines(process.stdin, (order) => orders[order.do](order, devices[order.user]?.[order.device ?? 0]))
+}
+
+/** Stays at its site through a lost connection. Once sent away, it dials each site in turn. */
+class Device {
+  #name
+  #addresses
+  #isPinned
+  #site
+  #status
+  #socket
+  #retry
+  #epoch = 0
+  #isSearching = false
+  #isServed = false
+
+  constructor(name, addresses, isPinned) {
+    this.#name = name
+    this.#addresses = addresses
+    this.#isPinned = isPinned
+  }
+
+  goTo(site, status) {
+    this.hangUp()
+    this.#site = site
+    this.#status = status
+    this.#isSearching = false
+    this.#dial()
+  }
+
+  set(status) {
+    this.#status = status
+    if (this.#socket) send(this.#socket, { ...this.#name, epoch: this.#epoch, status })
+  }
+
+  signOff() {
+    this.set("offline")
+    this.hangUp()
+  }
+
+  hangUp() {
+    clearTimeout(this.#retry)
+    this.#socket?.destroySoon()
+    this.#socket = undefined
+    this.#report(false)
+  }
+
+  #dial() {
+    if (this.#isSearching) this.#site = (this.#site + 1) % this.#addresses.length
+    const socket = (this.#socket = dial(this.#addresses[this.#site], DEVICE_PORT))
+    const giveUp = setTimeout(() => socket.destroy(), DIAL_MS)
+    this.#epoch++
+    this.set(this.#status)
+    onLines(socket, ({ served }) => {
+      clearTimeout(giveUp)
+      if (socket !== this.#socket) return
+      if (served) return this.#report(true)
+      this.#isSearching = !this.#isPinned
+      socket.destroy()
+    })
+    socket.on("close", () => {
+      clearTimeout(giveUp)
+      if (socket !== this.#socket) return
+      this.hangUp()
+      this.#retry = setTimeout(() => this.#dial(), RETRY_MS)
+    })
+  }
+
+  #report(served) {
+    if (served !== this.#isServed) print({ ...this.#name, served })
+    this.#isServed = served
+  }
+}
+
+/** Prints what one site's server shows, and doubt while that server is silent. */
+class Watcher {
+  #site
+  #address
+  #users
+  #socket
+  #hasShown = false
+
+  constructor(site, address, users) {
+    this.#site = site
+    this.#address = address
+    this.#users = users
+    this.#dial()
+  }
+
+  reconnect() {
+    this.#socket.destroy()
+  }
+
+  #dial() {
+    const socket = (this.#socket = dial(this.#address, WATCHER_PORT))
+    socket.setTimeout(DIAL_MS, () => socket.destroy())
+    socket.on("connect", () => socket.setTimeout(3 * PULSE_MS))
+    send(socket, { users: this.#users })
+    onLines(socket, (changes) => {
+      for (const change of changes) print({ site: this.#site, ...change })
+      this.#hasShown = true
+    })
+    socket.on("close", () => {
+      if (this.#hasShown) this.#doubtAll()
+      setTimeout(() => this.#dial(), RETRY_MS)
+    })
+  }
+
+  #doubtAll() {
+    this.#hasShown = false
+    for (let user = 0; user < this.#users; user++) print({ site: this.#site, user, shown: "doubt" })
+  }
+}

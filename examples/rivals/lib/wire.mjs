@@ -1,0 +1,18 @@
+// Lines of JSON, as devices, watchers, servers and the harness exchange them.
+export const DEVICE_PORT = 4000
+export const WATCHER_PORT = 4001
+/** A server writes to its watchers at least this often. */
+export const PULSE_MS = 1_000
+
+export const send = (stream, line) => stream.write(`${JSON.stringify(line)}\n`)
+
+export const print = (line) => send(process.stdout, line)
+
+export function onLines(stream, take) {
+  let rest = ""
+  stream.setEncoding("utf8").on("data", (text) => {
+    const lines = (rest + text).split("\n")
+    rest = lines.pop()
+    for (const line of lines) if (line) take(JSON.parse(line))
+  })
+}
