@@ -5,11 +5,22 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from presence_actors.lab.experiments.definition import Experiment, Strategy
-from presence_actors.lab.experiments.results import Provenance, Report
+from presence_actors.lab.experiments.results import Outcome, Provenance, Report, estimate
 from presence_actors.lab.experiments.runner import report_of, run_trial, trials_of
 
-__all__ = ["GOLDEN", "GOLDEN_V2", "GOLDEN_V3", "PLOTS", "quick_report"]
+__all__ = [
+    "GOLDEN",
+    "GOLDEN_V2",
+    "GOLDEN_V3",
+    "GOLDEN_V4",
+    "GOLDEN_V5",
+    "PLOTS",
+    "quick_report",
+    "with_measures",
+]
 
 #: Two runs of `halves` with clock skew, in which ours is valid and the four others are invalid.
 GOLDEN: Final = Path(__file__).parent / "golden" / "report-v1"
@@ -17,6 +28,10 @@ GOLDEN: Final = Path(__file__).parent / "golden" / "report-v1"
 GOLDEN_V2: Final = GOLDEN.with_name("report-v2")
 #: A trace in version 3, with ours, the example `phi.py`, and a strategy that failed.
 GOLDEN_V3: Final = GOLDEN.with_name("report-v3")
+#: A real system whose machine loses its power, with its history.
+GOLDEN_V4: Final = GOLDEN.with_name("report-v4")
+#: Ours through a kill, a restart and a cut, with second devices and its history.
+GOLDEN_V5: Final = GOLDEN.with_name("report-v5")
 PLOTS: Final = (
     "beliefs",
     "agreement",
@@ -32,7 +47,7 @@ PLOTS: Final = (
 
 def quick_report(topology: str, **parameters: Any) -> Report:
     """Run a short experiment on the model of gossip."""
-    defaults = {
+    defaults: dict[str, Any] = {
         "users": 6,
         "actions": 6,
         "warm_up_ms": 2_000,
@@ -44,3 +59,14 @@ def quick_report(topology: str, **parameters: Any) -> Report:
     experiment = Experiment(topology=topology, **defaults | parameters)
     provenance = Provenance(release="0.1.0", commit="", command=f"presence experiment {topology}")
     return report_of([run_trial(trial) for trial in trials_of(experiment)], provenance)
+
+
+def with_measures(outcome: Outcome, label: str, **values: list[float | None]) -> Outcome:
+    """Return an outcome as that of a real system, with a run for each value of these measures."""
+    first = outcome.runs[0]
+    runs = [
+        replace(first, seed=seed, measures=first.measures | dict(zip(values, row, strict=True)))
+        for seed, row in enumerate(zip(*values.values(), strict=True))
+    ]
+    estimates = outcome.estimates | {key: estimate(some) for key, some in values.items()}
+    return replace(outcome, label=label, strategy=None, runs=runs, estimates=estimates)

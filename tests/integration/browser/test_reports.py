@@ -16,8 +16,10 @@ from presence_actors.lab.experiments.report.pages import (
     write_overview,
     write_report,
 )
+from presence_actors.lab.experiments.report.sweep_page import write_sweep
+from presence_actors.lab.experiments.results import Sweep
 from tests.integration.browser.chromium import Chromium
-from tests.reports import GOLDEN, GOLDEN_V2, PLOTS, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V5, PLOTS, quick_report
 
 pytestmark = pytest.mark.browser
 
@@ -78,12 +80,14 @@ def test_each_page_shows_its_plots_without_any_other_file(browser_program, tmp_p
     report = read_report(GOLDEN_V2)
     models = (Strategy.GOSSIP_MARKED, Strategy.TTL)
     other = quick_report("never-heal", sites=3, strategies=models, ttl_ms=(10_000,))
+    sweep = Sweep("duration", {"12s": other, "20s": read_report(GOLDEN_V5)}, "presence experiment")
     written = [
         write_report(report, tmp_path / "out", {"playing": 7.0}),
         write_comparison({"first": read_report(GOLDEN), LONG_NAME: other}, tmp_path / "out"),
         write_overview([report, other], {"zone-cut": "it needs four hosts"}, tmp_path / "out"),
+        write_sweep(sweep, tmp_path / "out"),
     ]
-    single, comparison, overview = (Path(shutil.copy(page, tmp_path)) for page in written)
+    single, comparison, overview, swept = (Path(shutil.copy(page, tmp_path)) for page in written)
 
     async def scenario() -> None:
         async with Chromium(browser_program, tmp_path / "profile") as browser:
@@ -98,5 +102,6 @@ def test_each_page_shows_its_plots_without_any_other_file(browser_program, tmp_p
             assert f"Topology#1 firsthalves#2 {LONG_NAME}never-heal" in first
 
             await check(browser, overview)
+            assert await check(browser, swept) == ["sweep"]
 
     asyncio.run(scenario())

@@ -12,20 +12,29 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.text import Text
 
 from presence_actors.cli.output import clean, console, table, warn
-from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.definition import CUSTOM, Experiment, Strategy, Target
 from presence_actors.lab.experiments.report.wording import (
-    APP_COLUMNS,
     APP_TEXT,
     CAVEAT,
+    MAIN_COLUMNS,
     NO_VALUE,
     NOT_RECORDED,
+    app_columns,
+    common_lines,
     differing_parameters,
+    format_brief,
     format_estimate,
     format_median,
     format_total,
     labels_of,
+    leaves_text,
+    listed,
     missing_cell,
+    outcomes_by_label,
     place_of,
+    setup_text,
+    spread_text,
+    sweep_text,
     trace_text,
 )
 from presence_actors.lab.experiments.results import (
@@ -35,13 +44,14 @@ from presence_actors.lab.experiments.results import (
     Outcome,
     Report,
     Rule,
+    Sweep,
     Verdict,
     ranked,
     says_too_little,
 )
 from presence_actors.lab.experiments.runner import Trial, trials_of, why_left_out
 from presence_actors.lab.experiments.schedule import PLAYING
-from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES
+from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES, lines_of
 
 __all__ = [
     "TrialProgress",
@@ -50,6 +60,7 @@ __all__ = [
     "print_failures",
     "print_matrix",
     "print_report",
+    "print_sweep",
     "steps_text",
 ]
 
@@ -58,20 +69,23 @@ __all__ = [
 _TARGETS: Final = {
     Target.SIM: "The real machines in virtual time. Equal seeds give equal results.",
     Target.RAY: "Real actors on this machine, with the faults in their links.",
-    Target.HOSTS: "A machine of namespaces for each site, with the faults in the kernel.",
+    Target.HOSTS: "Network namespaces of this machine as sites, with the faults in the kernel.",
 }
 
 
 def print_catalogue() -> None:
     """Print each topology, strategy and target, and what this machine cannot run."""
-    topologies = table(None, "Topology", "Sites", "Fault")
-    for topology in TOPOLOGIES.values():
-        topologies.add_row(topology.name, str(topology.sites), topology.description)
-    for loss in LOSSES.values():
-        topologies.add_row(loss.name, str(loss.sites), f"{loss.description} Only on hosts.")
+    topologies = table(None, "Topology", "Sites", "Fault, and its lines with the default times")
+    for name, topology in (TOPOLOGIES | LOSSES).items():
+        limit = " In the simulator or on hosts, and not for models." * (name in LOSSES)
+        lines = (f"  {line}" for line in lines_of(Experiment(topology=name)))
+        text = Text.assemble(topology.description, limit, "\n", ("\n".join(lines), "dim"))
+        topologies.add_row(name, str(topology.sites), text)
+    topologies.add_row(CUSTOM, "2 to 9", "Such lines of your own, from --faults or from a file.")
 
     strategies = table(None, "Strategy", "With the default parameters")
-    for trial in trials_of(Experiment(topology="halves", ttl_ms=(30_000,))):
+    every = Experiment(topology="halves", strategies=tuple(Strategy), ttl_ms=(30_000,))
+    for trial in trials_of(every):
         strategies.add_row(trial.contender.strategy, trial.contender.description)
     strategies.add_row("FILE.py:FUNCTION", "Your own model. The function returns its sites.")
     strategies.add_row("--system ADAPTER", "Any real system, on hosts.")
@@ -84,11 +98,13 @@ def print_catalogue() -> None:
 
 def _left_out(target: Target) -> list[str]:
     by_reason: dict[str, list[str]] = {}
-    for name in TOPOLOGIES:
-        if reason := why_left_out(Experiment(topology=name, on=target)):
+    known = TOPOLOGIES | LOSSES
+    for name in known:
+        experiment = Experiment(topology=name, on=target, strategies=(Strategy.OURS,))
+        if reason := why_left_out(experiment):
             by_reason.setdefault(reason, []).append(name)
     return [
-        f"Left out here: {'all' if len(names) == len(TOPOLOGIES) else ', '.join(names)}: {reason}"
+        f"Left out here: {'all' if len(names) == len(known) else ', '.join(names)}: {reason}"
         for reason, names in by_reason.items()
     ]
 
@@ -163,7 +179,8 @@ class TrialProgress:
 
 
 def _weight(trial: Trial) -> int:
-    is_model = trial.contender.strategy is not Strategy.OURS and trial.contender.on is Target.SIM
+    strategy = trial.contender.strategy
+    is_model = not (strategy and strategy.is_ours) and trial.contender.on is Target.SIM
     return 1 if is_model else _WEIGHT_OF_OURS
 
 
@@ -184,6 +201,7 @@ _LETTERS: Final = {
     Rule.NO_AGREEMENT: "N",
 }
 _WIDTH_MAX: Final = 100
+_LINES_MAX: Final = 12
 
 #: The cells that name a row, and its outcome.
 _Row = tuple[list[str], Outcome]
@@ -194,14 +212,12 @@ _out = console()
 def print_report(report: Report) -> None:
     """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
     experiment = report.experiment
-    _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
+    _paragraph(f"{experiment.topology}: {report.description}")
+    _print_setup(report)
     _print_trace(report)
     _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
-    if experiment.repeat > 1:
-        _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
-    _print_apps({"": report})
-    if len({outcome.on for outcome in report.outcomes}) > 1:
-        _paragraph(f"Ran {place_of(report)}.")
+    _print_app(report)
+    _paragraph(APP_TEXT)
     for outcome in report.outcomes:
         if outcome.strategy is None and outcome.on is Target.HOSTS:
             _paragraph(f"{outcome.label}: {outcome.description}")
@@ -224,6 +240,14 @@ def print_failures(reports: Sequence[Report]) -> None:
                 warn(clean(f"presence: {one.label} failed in {where}: {one.error}"))
                 for call in one.calls:
                     warn(f"  {clean(call)}")
+
+
+def _print_setup(report: Report) -> None:
+    _paragraph(setup_text(report))
+    for line in report.lines[:_LINES_MAX]:
+        _out.print(f"  {clean(line)}")
+    if report.lines[_LINES_MAX:]:
+        _out.print(f"  and {len(report.lines) - _LINES_MAX:,} more, which the report has")
 
 
 def _print_trace(report: Report) -> None:
@@ -252,8 +276,7 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
         "a certain offline."
     )
     _out.print(CAVEAT)
-    if first.experiment.on is not Target.SIM:
-        _paragraph(f"Ran {place_of(first)}.")
+    _paragraph(f"Ran {place_of(first)}. Each topology's report names its layout.")
     for topology, reason in left_out.items():
         _paragraph(f"Left out: {topology}: {reason}")
 
@@ -270,20 +293,50 @@ def print_comparison(reports: Mapping[str, Report]) -> None:
         for one in report.outcomes:
             by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
     _print_results(["Strategy", "Report"], list(by_label.values()))
-    _print_apps(reports)
-
-
-def _print_apps(reports: Mapping[str, Report]) -> None:
     for name, report in reports.items():
-        apps = table(
-            None, clean(name) or "For an app", *(MEASURES[key].title for key in APP_COLUMNS)
-        )
-        apps.columns[0].no_wrap = True
-        for one in ranked(report.outcomes):
-            label = clean(one.label) + "\n(says too little)" * says_too_little(one)
-            apps.add_row(label, *(format_median(key, one) for key in APP_COLUMNS))
-        _out.print(apps, soft_wrap=False)
+        _paragraph(f"{name}:")
+        _print_setup(report)
+        _print_app(report)
     _paragraph(APP_TEXT)
+
+
+def print_sweep(sweep: Sweep) -> None:
+    """Print what an app lives through with each system and each value."""
+    reports = sweep.reports
+    _paragraph(f"Values of: {sweep.name}")
+    for setup in dict.fromkeys(map(setup_text, reports.values())):
+        _paragraph(setup)
+    for line in common_lines(sweep):
+        _out.print(f"  {clean(line)}")
+    results = table(None, "System", "Value", *(MEASURES[key].title for key in MAIN_COLUMNS))
+    for label, outcomes in outcomes_by_label(reports).items():
+        for index, (value, one) in enumerate(outcomes.items()):
+            cells = (format_brief(key, one) for key in MAIN_COLUMNS)
+            results.add_row("" if index else clean(label), clean(value), *cells)
+        results.add_section()
+    _out.print(results, soft_wrap=False)
+    _paragraph(sweep_text(sweep))
+    _out.print(f"Repeat with: {sweep.command}")
+
+
+def _print_app(report: Report) -> None:
+    keys, outcomes = app_columns(report), ranked(report.outcomes)
+    apps = table(None, "For an app", *(MEASURES[key].title for key in keys))
+    cells = [[format_brief(key, one).replace(" (", "\n(") for one in outcomes] for key in keys]
+    for one, *row in zip(outcomes, *cells, strict=True):
+        apps.add_row(clean(one.label), *row)
+    if _out.width <= _WIDTH_MAX:
+        # Left to itself, rich makes the columns equally wide, and breaks words and numbers.
+        for column, texts in zip(apps.columns[1:], cells, strict=True):
+            column.width = max(map(len, str(column.header).split() + "\n".join(texts).split("\n")))
+            column.no_wrap = True
+    _out.print(apps, soft_wrap=False)
+    notes = [spread_text([report])]
+    if leaves := leaves_text(report):
+        notes.append(f"The waits are from {leaves}.")
+    if silent := [one.label for one in outcomes if says_too_little(one)]:
+        notes.append(f"Says too little: {listed(silent)}.")
+    _paragraph(" ".join(notes))
 
 
 def steps_text(timings: Mapping[str, float]) -> str:
@@ -353,8 +406,3 @@ def _main_findings(outcome: Outcome) -> list[Finding]:
 def _paragraph(text: str) -> None:
     width = min(shutil.get_terminal_size((_WIDTH_MAX, 0)).columns, _WIDTH_MAX)
     _out.print(textwrap.fill(clean(text), width, subsequent_indent="  ", break_on_hyphens=False))
-
-
-def print_sweep(sweep):
-    _print_apps(sweep.reports)
-    print(sweep.command)

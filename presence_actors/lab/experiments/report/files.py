@@ -19,13 +19,21 @@ from presence_actors.lab.experiments.results import (
 )
 from presence_actors.runtime.operator_files import plain_pem, read_at_most
 
-__all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
+__all__ = [
+    "JSON_NAME",
+    "MEGABYTES_MAX",
+    "RUN_AGAIN",
+    "encode_report",
+    "read_report",
+    "require_known",
+    "write_file",
+]
 
 JSON_NAME: Final = "report.json"
 
 _NAME_A_REPORT: Final = "name a folder that `presence experiment --out` wrote, or its report.json"
-_MEGABYTES_MAX: Final = 500
-_RUN_AGAIN: Final = "run the experiment again"
+MEGABYTES_MAX: Final = 500
+RUN_AGAIN: Final = "run the experiment again"
 #: An indented list of numbers. A JSON string has no raw line break, so no text matches.
 _NUMBERS: Final = re.compile(rb"\[\n[-+\d.eE,\s]+\]")
 
@@ -51,7 +59,7 @@ def read_report(path: Path) -> Report:
     """
     try:
         path = path / JSON_NAME if path.is_dir() else path
-        data = plain_pem(read_at_most(path, _MEGABYTES_MAX))
+        data = plain_pem(read_at_most(path, MEGABYTES_MAX))
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}", remedy=_NAME_A_REPORT) from error
     foreign = UsageError(f"{path} is not the JSON of a report", remedy=_NAME_A_REPORT)
@@ -60,25 +68,28 @@ def read_report(path: Path) -> Report:
     version = None
     try:
         version = msgspec.json.decode(data, type=_Header).version
-        if version > REPORT_VERSION:
-            raise UsageError(
-                f"{path} has version {version}, and this release reads up to {REPORT_VERSION}",
-                remedy="upgrade presence-actors",
-            )
+        require_known(version, path)
         report = msgspec.json.decode(data, type=Report)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         if version is None and isinstance(error, msgspec.ValidationError):
             raise foreign from error
-        raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error
+        raise UsageError(f"{path} is damaged ({error})", remedy=RUN_AGAIN) from error
     are_whole = all(_is_whole(outcome, len(report.watched_sites)) for outcome in report.outcomes)
     if not (report.faults and report.outcomes and are_whole):
-        raise UsageError(
-            f"{path} is damaged (its faults or runs are incomplete)", remedy=_RUN_AGAIN
-        )
+        raise UsageError(f"{path} is damaged (its faults or runs are incomplete)", remedy=RUN_AGAIN)
     for outcome in report.outcomes:
         if "right_share" not in outcome.estimates:
             _add_right_share(outcome)
     return report
+
+
+def require_known(version: int, path: Path) -> None:
+    """Raise `UsageError` if a file is from a newer release."""
+    if version > REPORT_VERSION:
+        raise UsageError(
+            f"{path} has version {version}, and this release reads up to {REPORT_VERSION}",
+            remedy="upgrade presence-actors",
+        )
 
 
 def _add_right_share(outcome: Outcome) -> None:

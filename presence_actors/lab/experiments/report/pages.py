@@ -13,11 +13,18 @@ from presence_actors.lab.experiments.report.files import JSON_NAME, encode_repor
 from presence_actors.lab.experiments.report.markup import (
     Html,
     definitions,
-    document,
     note,
-    section,
     table,
     tag,
+)
+from presence_actors.lab.experiments.report.parts import (
+    PAGE_COLUMNS,
+    estimate_cell,
+    fault_lines,
+    limits,
+    page_of,
+    provenance,
+    strategy_name,
 )
 from presence_actors.lab.experiments.report.plots import (
     comparison_plots,
@@ -25,34 +32,36 @@ from presence_actors.lab.experiments.report.plots import (
     plots_of,
     schedule_plot,
 )
+from presence_actors.lab.experiments.report.tables import markdown_table, runs_csv
 from presence_actors.lab.experiments.report.trade_off import trade_off_plot
 from presence_actors.lab.experiments.report.wording import (
-    APP_COLUMNS,
     APP_TEXT,
     CAVEAT,
-    LIMITS,
     NO_VALUE,
     PLACES,
     RULE_TITLES,
+    app_columns,
     broken_rules,
     code_of,
     counted,
     differing_parameters,
     format_amount,
-    format_interval,
     format_measure,
     format_median,
     format_span,
     format_total,
     labels_of,
+    layout_text,
+    leaves_text,
     listed,
     missing_cell,
     parameters_of,
     place_of,
-    runs_with,
     seeds_of,
     setting_of,
+    setup_text,
     source_of,
+    spread_text,
     trace_text,
     verdict_counts,
 )
@@ -69,44 +78,18 @@ from presence_actors.lab.experiments.results import (
     ranked,
     says_too_little,
 )
-from presence_actors.lab.experiments.schedule import Form, site_name
+from presence_actors.lab.experiments.schedule import site_name
 
 __all__ = ["write_comparison", "write_overview", "write_report"]
 
 # Parts of several pages.
 
-_BETTER: Final = "Less is better, except for the share that was right and certain."
-
-
-def _page(
-    kind: str,
-    title: str,
-    lead: str,
-    facts: Iterable[str],
-    sections: Mapping[str, tuple[str, list[Html]]],
-) -> bytes:
-    """Return a page with a link to each of its `sections`, which are {anchor: (heading, body)}."""
-    links = (tag("a", heading, href=f"#{anchor}") for anchor, (heading, _) in sections.items())
-    header = tag(
-        "header",
-        tag("p", kind, class_="kind"),
-        tag("h1", title),
-        tag("p", lead, class_="lead"),
-        tag("ul", *(tag("li", fact) for fact in facts), class_="facts"),
-        tag("nav", *links),
-    )
-    parts = (section(anchor, heading, *body) for anchor, (heading, body) in sections.items())
-    return document(f"{kind}: {title}", header, *parts)
+_BETTER: Final = "Less is better, except for the shares that were served, and right and certain."
 
 
 def _badge(verdict: Verdict | None) -> Html:
     """Return a verdict as a word with a sign."""
     return tag("span", verdict, class_=f"badge {verdict}") if verdict else Html()
-
-
-def _strategy_name(label: str, style: Style) -> Html:
-    """Return a strategy's label with its colour."""
-    return tag("span", tag("i", style=f"background:{style.colour}"), label, class_="strategy")
 
 
 def _verdicts_lead(reports: Iterable[Report]) -> list[Html]:
@@ -143,7 +126,7 @@ def _outcome_cell(report: Report, label: str) -> str:
 
 def _strategy_names(reports: Sequence[Report], styles: Mapping[str, Style]) -> dict[str, str]:
     """Return {label: name}. A strategy that always failed has no colour."""
-    names = {label: _strategy_name(label, style) for label, style in styles.items()}
+    names = {label: strategy_name(label, style) for label, style in styles.items()}
     return {**names, **{label: label for label in labels_of(reports) if label not in names}}
 
 
@@ -152,29 +135,28 @@ def _measure_name(key: str) -> Html:
     return tag("div", MEASURES[key].title, note(MEASURES[key].meaning))
 
 
-def _estimate_cell(key: str, outcome: Outcome) -> Html:
-    """Return the median of a measure, with its interval under it."""
-    interval = format_interval(key, outcome.estimates.get(key))
-    return tag("div", format_median(key, outcome), note(interval), note(runs_with(key, outcome)))
-
-
-def _app_table(report: Report, styles: Mapping[str, Style]) -> Html:
-    """Return what an app lives through with each strategy, the best first."""
+def _app_table(report: Report, styles: Mapping[str, Style]) -> list[Html]:
+    """Return what an app lives through with each system, the best first."""
+    keys = app_columns(report, PAGE_COLUMNS)
     rows = (
         [
             tag(
                 "div",
-                _strategy_name(one.label, styles[one.label]),
+                strategy_name(one.label, styles[one.label]),
                 note("says too little" * says_too_little(one)),
             ),
-            *(_estimate_cell(key, one) for key in APP_COLUMNS),
+            *(estimate_cell(key, one) for key in keys),
         ]
         for one in ranked(report.outcomes)
     )
-    return table(["Strategy", *(MEASURES[key].title for key in APP_COLUMNS)], rows, "numbers")
+    leaves = leaves_text(report)
+    return [
+        tag("p", spread_text([report]), f" The waits are from {leaves}." * bool(leaves)),
+        table(["System", *(MEASURES[key].title for key in keys)], rows, "numbers apps"),
+    ]
 
 
-def _trade_off(reports: Sequence[Report], folder: Path, sources: Sequence[str]) -> list[Html]:
+def _trade_off(reports: Mapping[str, Report], folder: Path, sources: Sequence[str]) -> list[Html]:
     plot = trade_off_plot(reports)
     return [publish(plot, folder, sources)] if plot.panels else []
 
@@ -205,22 +187,6 @@ def _judge_rules(report: Report) -> Html:
     )
 
 
-def _limits() -> tuple[str, list[Html]]:
-    """Return the title and the body of the section `_limits`, to which `_verdicts_lead` links."""
-    return "Limits", [definitions(LIMITS)]
-
-
-def _provenance(report: Report) -> Html:
-    """Return the line that repeats an experiment, and the code that ran it."""
-    words = report.provenance.command.split(" ")
-    return tag(
-        "div",
-        tag("pre", *(tag("span", f"{word} ") for word in words)),
-        note(code_of(report)),
-        *(note(f"SHA-256 of {path}: {sha256}") for path, sha256 in report.provenance.files.items()),
-    )
-
-
 # The report of one experiment.
 
 #: A longer table of runs starts folded.
@@ -230,7 +196,7 @@ _OPEN_RUNS_MAX: Final = 10
 def write_report(
     report: Report, folder: Path, timings: Mapping[str, float], *, plots: bool = True
 ) -> Path:
-    """Write `report.json`, `report.html` and a PNG of each plot, and return the page's path.
+    """Write `report.json`, `report.html` and the files of each plot, and return the page's path.
 
     `timings` is {step: wall seconds}. Only the page has them, so equal reports give equal JSON.
     Without `plots`, nothing is drawn.
@@ -241,11 +207,11 @@ def write_report(
     # First, so that a failure in drawing cannot lose the results.
     write_file(folder / JSON_NAME, encode_report(report))
     styles = styles_of(report.outcomes)
-    sources = [source_of(report)]
+    topology, sources = report.experiment.topology, [source_of(report)]
     figures = [publish(plot, folder, sources) for plot in plots_of(report)] if plots else []
     schedule = [publish(schedule_plot(report), folder, sources)] if plots else []
-    app = [tag("p", APP_TEXT), _app_table(report, styles)]
-    app += _trade_off([report], folder, sources) if plots else []
+    app = [tag("p", APP_TEXT), *_app_table(report, styles)]
+    app += _trade_off({topology: report}, folder, sources) if plots else []
     sections = {
         "app": ("What an app lives through", app),
         "verdicts": ("Verdicts", _verdicts(report, styles)),
@@ -254,12 +220,17 @@ def write_report(
         "measures": ("Measures", _measures(report, styles)),
         "schedule": ("Schedule", [*schedule, _schedule(report)]),
         "rules": ("Rules of the judge", [_judge_rules(report)]),
-        "limits": _limits(),
+        "limits": limits(),
         "repeat": ("Repeat it", _repetition(report, timings)),
     }
     sections = {anchor: part for anchor, part in sections.items() if part[1]}
-    topology = report.experiment.topology
-    page = _page("Partition experiment", topology, report.description, setting_of(report), sections)
+    lead = [
+        tag("p", report.description, " ", setup_text(report), class_="lead"),
+        fault_lines(report),
+    ]
+    # The lead has the layout and the places.
+    facts = [one for one in setting_of(report) if one not in setup_text(report)]
+    page = page_of("Partition experiment", topology, lead, facts, sections)
     write_file(folder / "report.html", page)
     return folder / "report.html"
 
@@ -268,7 +239,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     cards = (
         tag(
             "article",
-            tag("h3", _strategy_name(one.label, styles[one.label]), _badge(one.shown_verdict)),
+            tag("h3", strategy_name(one.label, styles[one.label]), _badge(one.shown_verdict)),
             tag("p", _summary(one), *_shares(one), class_="summary"),
             _offline_counts(one),
             note(one.description),
@@ -327,7 +298,7 @@ def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     rows = [
         tag(
             "article",
-            tag("h3", _strategy_name(outcome.label, styles[outcome.label])),
+            tag("h3", strategy_name(outcome.label, styles[outcome.label])),
             tag("ul", *findings),
         )
         for outcome in report.outcomes
@@ -358,9 +329,9 @@ def _findings(outcome: Outcome) -> list[Html]:
 
 def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     outcomes = report.outcomes
-    names = [_strategy_name(one.label, styles[one.label]) for one in outcomes]
+    names = [strategy_name(one.label, styles[one.label]) for one in outcomes]
     rows = (
-        [_measure_name(key), *(_estimate_cell(key, one) for one in outcomes)] for key in MEASURES
+        [_measure_name(key), *(estimate_cell(key, one) for one in outcomes)] for key in MEASURES
     )
     text = f"{_BETTER} A dash ({NO_VALUE}) means that there was nothing to measure."
     measures = table(["Measure", *names], rows, "numbers")
@@ -398,12 +369,8 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
 
 def _schedule(report: Report) -> Html:
     experiment, layout = report.experiment, report.layout
-    forms = {
-        Form.ZONES: f"a zone of {counted(layout.nodes, 'node')}",
-        Form.NODES: "a node of one zone",
-        Form.GATEWAYS: "a gateway of one zone, which has as many separate workers",
-    }
-    heal = "never ends" if report.heal_ms is None else f"ends at {format_span(report.heal_ms)}"
+    heal_ms = report.heal_ms
+    heal = "the run never heals" if heal_ms is None else f"the heal is at {format_span(heal_ms)}"
     clocks = (
         f"{site_name(site)} is {format_span(abs(ms))} {'ahead' if ms > 0 else 'behind'}"
         if ms
@@ -413,9 +380,10 @@ def _schedule(report: Report) -> Html:
     bulk = experiment.users - experiment.live_users
     return definitions(
         {
-            "Sites": f"{counted(layout.sites, 'site')}. Each that lasts watches all live users. "
-            f"In our service, a site is {forms[layout.form]}.",
-            "Time": f"The fault starts at {format_span(report.fault_ms)} and {heal}. "
+            "Sites": f"In our service, they are {layout_text(layout)}. Each that lasts to the end "
+            "watches all live users.",
+            "Time": f"The first fault starts at {format_span(report.fault_ms)}, and {heal}. Leaves "
+            f"and logins count until {format_span(experiment.fault_end_ms)}. "
             f"The run ends at {format_span(report.end_ms)}.",
             "Clocks": f"Site {listed(clocks)}." if any(report.clocks_ms) else "All are exact.",
             "Workload": f"{counted(experiment.live_users, 'live user')}, with "
@@ -431,7 +399,7 @@ def _repetition(report: Report, timings: Mapping[str, float]) -> list[Html]:
     promise = "the same results" if is_virtual else "the same schedule; real times vary"
     parts = [
         tag("p", f"This line uses {seeds_of([report])} again, and gives {promise}."),
-        _provenance(report),
+        provenance(report),
         tag("h3", "Parameters"),
         definitions(parameters_of(report), "pairs"),
     ]
@@ -445,15 +413,26 @@ def _repetition(report: Report, timings: Mapping[str, float]) -> list[Html]:
 
 _LEGEND_LENGTH_MAX: Final = 36
 #: The parameters that `source_of` states.
-_IN_SOURCE: Final = ("Topology", "Sites", "Users", "Clock skew", "Runs on", "Seed", "Runs")
+_IN_SOURCE: Final = (
+    "Topology",
+    "Sites",
+    "Layout",
+    "Users",
+    "Clock skew",
+    "Runs on",
+    "Seed",
+    "Runs",
+)
 
 
 def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
-    """Write `compare.html` and a PNG of each plot for {name: report}, and return the page's path.
+    """Write `compare.html`, `.md`, `.csv` and the plots of {name: report}; return the page's path.
 
     Raises:
         UsageError: The folder cannot be written.
     """
+    write_file(folder / "compare.md", markdown_table(reports))
+    write_file(folder / "compare.csv", runs_csv("report", reports))
     numbers = [f"#{number}" for number in range(1, len(reports) + 1)]
     names = [f"{number} {name}" for number, name in zip(numbers, reports, strict=True)]
     styles = styles_of(outcome for report in reports.values() for outcome in report.outcomes)
@@ -465,7 +444,7 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         for label, name in _strategy_names(list(reports.values()), styles).items()
     )
     commands = (
-        tag("div", tag("h3", name), _provenance(report))
+        tag("div", tag("h3", name), provenance(report))
         for name, report in zip(names, reports.values(), strict=True)
     )
     legends = _legends(numbers, differences)
@@ -475,15 +454,17 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         for number, report in zip(numbers, reports.values(), strict=True)
     ]
     every = list(reports.values())
-    # The plot itself names each fault and its length.
+    # The plot itself names each fault, and most reports share the rest.
     brief = (
-        f"{counted(one.experiment.users, 'user')} · {place_of(one)} · {seeds_of([one])} · "
-        + code_of(one)
+        f"{layout_text(one.layout).capitalize()} · {counted(one.experiment.users, 'user')} · "
+        f"{place_of(one)} · {seeds_of([one])} · {code_of(one)}"
         for one in every
     )
-    app = [tag("p", APP_TEXT), *_trade_off(every, folder, list(dict.fromkeys(brief)))]
+    app = [*_trade_off(reports, folder, _attributed(dict(zip(reports, brief, strict=True))))]
+    app.append(tag("p", APP_TEXT))
     for name, report in zip(names, every, strict=True):
-        app += [tag("h3", name), _app_table(report, styles)]
+        app += [tag("h3", name), tag("p", setup_text(report)), fault_lines(report)]
+        app += _app_table(report, styles)
     sections = {
         "app": ("What an app lives through", app),
         "strategies": ("Strategies", [_strategies(every)]),
@@ -497,14 +478,22 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         ),
         "measures": ("Measures", _compared_measures(numbers, outcomes, styles)),
         "plots": ("Plots", [publish(plot, folder, sources) for plot in plots]),
-        "limits": _limits(),
+        "limits": limits(),
         "repeat": ("Repeat them", list(commands)),
     }
     topologies = listed(dict.fromkeys(one.experiment.topology for one in reports.values()))
-    lead = f"{counted(len(reports), 'report')}, side by side."
-    page = _page("Comparison of experiments", topologies, lead, names, sections)
+    lead = [tag("p", f"{counted(len(reports), 'report')}, side by side.", class_="lead")]
+    page = page_of("Comparison of experiments", topologies, lead, names, sections)
     write_file(folder / "compare.html", page)
     return folder / "compare.html"
+
+
+def _attributed(lines: Mapping[str, str]) -> list[str]:
+    """Return each different line of {report: line}, with its reports unless all have the same."""
+    names: dict[str, list[str]] = {}
+    for name, line in lines.items():
+        names.setdefault(line, []).append(name)
+    return [f"{listed(some)}: " * (len(names) > 1) + line for line, some in names.items()]
 
 
 def _differences(names: Sequence[str], differences: Mapping[str, list[str]]) -> Html:
@@ -543,9 +532,9 @@ def _compared_measures(
 ) -> list[Html]:
     tables = (
         table(
-            [_strategy_name(label, styles[label]), *numbers],
+            [strategy_name(label, styles[label]), *numbers],
             (
-                [measure.title, *(_estimate_cell(key, one) if one else "" for one in row)]
+                [measure.title, *(estimate_cell(key, one) if one else "" for one in row)]
                 for key, measure in MEASURES.items()
             ),
             "narrow",
@@ -590,9 +579,11 @@ def write_overview(
     if reports:
         sections["strategies"] = ("Strategies", [_strategies(reports)])
         sections["rules"] = ("Rules of the judge", [_judge_rules(reports[0])])
-        sections["limits"] = _limits()
+        sections["limits"] = limits()
     title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
-    page = _page("Partition experiments", title, _LEAD, facts, sections)
+    page = page_of(
+        "Partition experiments", title, [tag("p", _LEAD, class_="lead")], facts, sections
+    )
     write_file(folder / "index.html", page)
     return folder / "index.html"
 
@@ -624,7 +615,16 @@ def _matrix(
         topology = report.experiment.topology
         link = tag("a", topology, href=f"{quote(topology)}/report.html")
         cells = (_outcome_cell(report, label) for label in names)
-        rows.append([tag("div", link, note(report.description)), *cells])
+        rows.append(
+            [
+                tag(
+                    "div",
+                    link,
+                    note(f"{report.description} The sites are {layout_text(report.layout)}."),
+                ),
+                *cells,
+            ]
+        )
     matrix = table(["Topology", *names.values()], rows, "words")
     if not plots:
         return [*_verdicts_lead(reports), matrix]

@@ -6,7 +6,8 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from itertools import cycle
+from typing import Any, Final
 
 import numpy as np
 from matplotlib.artist import Artist
@@ -25,13 +26,16 @@ from presence_actors.lab.experiments.report.figures import (
     TRUTH,
     Panel,
     Style,
+    mixed,
 )
 from presence_actors.lab.experiments.report.wording import (
     NEED_AGREEMENT,
     fault_name,
+    fault_names,
     format_amount,
     format_median,
     format_range,
+    listed,
     runs_with,
 )
 from presence_actors.lab.experiments.results import (
@@ -51,7 +55,8 @@ __all__ = [
     "agreement",
     "bars",
     "count_axis",
-    "fault_key",
+    "detection",
+    "fault_keys",
     "key_of",
     "latencies",
     "log_axis",
@@ -75,6 +80,8 @@ _ROW_HEIGHT: Final = 0.22
 _LOG_LABEL_INCHES: Final = 0.46
 #: The ticks within a power of ten, by the number of powers on a short axis.
 _LOG_STEPS: Final = {1: (1, 2, 5), 2: (1, 3)}
+#: The patterns of the second and all further faults of a run.
+_HATCHES: Final = ("||||", "....", "\\\\\\\\", "----", "xxx")
 _TIME_UNITS: Final = ((3_600_000, "h"), (60_000, "min"), (1_000, "s"))
 
 
@@ -118,7 +125,8 @@ def key_of(label: str, style: Style) -> Line2D:
         linestyle=(0, style.dashes) if style.dashes else "-",
         linewidth=1.4,
         marker=style.marker,
-        markersize=6,
+        # A star has little ink for its size.
+        markersize=9 if style.marker == "*" else 6,
         markeredgecolor="white",
         markeredgewidth=0.5,
     )
@@ -129,11 +137,19 @@ def truth_key(label: str) -> Line2D:
     return Line2D([], [], label=label, color=TRUTH, linewidth=4, solid_capstyle="butt", zorder=1.8)
 
 
-def fault_key(report: Report) -> Patch:
-    """Return the legend's key for the shaded time."""
-    return Patch(
-        facecolor=FAULT, edgecolor=TRUTH, linewidth=0.4, label=fault_name(report.faults[0])
-    )
+def _fault_looks(report: Report) -> dict[str, dict[str, Any]]:
+    """Return {name of a fault: its shading}. Only the first is filled, since they may overlap."""
+    first, *others = fault_names(report)
+    pattern = {"facecolor": "none", "edgecolor": mixed(TRUTH, "white", 0.3)}
+    return {first: {"facecolor": FAULT}} | {
+        name: pattern | {"hatch": hatch} for name, hatch in zip(others, cycle(_HATCHES))
+    }
+
+
+def fault_keys(report: Report) -> list[Patch]:
+    """Return the legend's keys for the shaded times."""
+    looks = _fault_looks(report).items()
+    return [Patch(linewidth=0.4, label=name, **{"edgecolor": TRUTH} | look) for name, look in looks]
 
 
 def count_axis(axis: Axis) -> None:
@@ -161,24 +177,26 @@ def log_axis(axes: Axes, name: str, values: Sequence[float], unit: str) -> None:
     axis.grid(visible=True)
 
 
-def time_axis(axes: Axes, end_ms: int) -> None:
+def time_axis(axes: Axes, end_ms: int, name: str = "Time") -> None:
     """Label an x axis of milliseconds in a unit that suits its length."""
     size, unit = next((pair for pair in _TIME_UNITS if end_ms >= 10 * pair[0]), _TIME_UNITS[-1])
     ticks = MaxNLocator(6, steps=[1, 2, 3, 5, 10], integer=True).tick_values(0, end_ms / size)
     axes.set_xticks([tick * size for tick in ticks], [format_amount(tick) for tick in ticks])
-    axes.set(xlim=(0, end_ms), xlabel=f"Time ({unit})")
+    axes.set(xlim=(0, end_ms), xlabel=f"{name} ({unit})")
 
 
 def shade_faults(axes: Axes, report: Report) -> None:
     """Shade the time of the faults. A white line marks each link that heals early."""
-    ends: dict[int, set[int]] = {}
-    for fault in report.faults:
-        ends.setdefault(fault.start_ms, set()).add(fault.end_ms or report.end_ms)
-    spans = [(start_ms, max(ends_ms) - start_ms) for start_ms, ends_ms in ends.items()]
-    whole_height = axes.get_xaxis_transform()
-    axes.broken_barh(spans, (0, 1), transform=whole_height, facecolor=FAULT, zorder=0)
-    if early := [end_ms for ends_ms in ends.values() for end_ms in sorted(ends_ms)[:-1]]:
-        axes.vlines(early, 0, 1, "white", transform=whole_height, linewidth=1.2, zorder=0.1)
+    up = axes.get_xaxis_transform()
+    for name, look in _fault_looks(report).items():
+        ends: dict[int, set[int]] = {}
+        for fault in report.faults:
+            if fault_name(fault) == name:
+                ends.setdefault(fault.start_ms, set()).add(fault.end_ms or report.end_ms)
+        spans = [(start_ms, max(ends_ms) - start_ms) for start_ms, ends_ms in ends.items()]
+        axes.broken_barh(spans, (0, 1), transform=up, linewidth=0, zorder=0, **look)
+        if early := [end_ms for ends_ms in ends.values() for end_ms in sorted(ends_ms)[:-1]]:
+            axes.vlines(early, 0, 1, "white", transform=up, linewidth=1.2, zorder=0.1)
 
 
 def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
@@ -203,7 +221,7 @@ def _mark_faults(axes: Axes, curves: Sequence[Curve], reports: Sequence[Report])
             (one.start_ms, (one.end_ms or report.end_ms) - one.start_ms) for one in report.faults
         }
         axes.broken_barh(sorted(spans), (y, 0.9 * _LANE), transform=up, facecolor=GRID, zorder=0)
-        text = f" {curve.label.split()[0]} {fault_name(report.faults[0])}"
+        text = f" {curve.label.split()[0]} {listed(fault_names(report))}"
         axes.text(report.fault_ms, y + 0.2 * _LANE, text, size=8, transform=up)
 
 
@@ -213,6 +231,7 @@ def over_time(
     curves: Sequence[Curve],
     reports: Sequence[Report],
     *,
+    y_label: str,
     empty: str,
     truth: Curve | None = None,
     log_unit: str = "",
@@ -253,9 +272,9 @@ def over_time(
     if truth:
         legend.append(truth_key(truth.label))
     if len(spans) == 1:
-        legend.append(fault_key(longest))
+        legend += fault_keys(longest)
     digits = len(format_amount(max([100, *values])))
-    return Panel(title, subtitle, draw, legend, label_length=8 if log_unit else digits + 1)
+    return Panel(title, subtitle, draw, legend, 8 if log_unit else digits + 1, y_label=y_label)
 
 
 def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> Panel:
@@ -368,7 +387,7 @@ _PHASE_TITLES: Final = {
 }
 #: A logarithmic axis draws shorter times at this one.
 _LEAST_S: Final = 0.001
-_AGREEMENT_POINTS: Final = 300
+_CURVE_POINTS: Final = 300
 
 
 @dataclass(frozen=True, slots=True)
@@ -415,7 +434,7 @@ def series(
     entries: Sequence[Entry],
     pick: Callable[[Series], Sequence[float]],
     *,
-    empty: str = "None at any time.",
+    y_label: str = "Pairs (count)",
     truth: Curve | None = None,
     log_unit: str = "",
 ) -> Panel:
@@ -423,7 +442,16 @@ def series(
     curves = [Curve(one.label, one.style, one.times_ms, pick(one.series)) for one in entries]
     title = _qualified(title, "first run", entries)
     reports = [entry.report for entry in entries]
-    return over_time(title, subtitle, curves, reports, empty=empty, truth=truth, log_unit=log_unit)
+    return over_time(
+        title,
+        subtitle,
+        curves,
+        reports,
+        y_label=y_label,
+        empty="None at any time.",
+        truth=truth,
+        log_unit=log_unit,
+    )
 
 
 def summary(
@@ -461,7 +489,7 @@ def agreement(title: str, entries: Sequence[Entry]) -> Panel:
         axes.yaxis.grid(visible=True)
         later = [wait for some in waits for wait in some if wait > _LEAST_S]
         log_axis(axes, "x", later or [0.5], "s")
-        times = np.geomspace(*axes.get_xlim(), _AGREEMENT_POINTS).tolist()
+        times = np.geomspace(*axes.get_xlim(), _CURVE_POINTS).tolist()
         curves = []
         for entry, some in zip(entries, waits, strict=True):
             if entry.report.heal_ms is not None:
@@ -471,7 +499,35 @@ def agreement(title: str, entries: Sequence[Entry]) -> Panel:
 
     legend = [key_of(one.label, one.style) for one in entries if one.report.heal_ms is not None]
     title = _qualified(title, "mean of the runs", entries)
-    return Panel(title, "Users on whom the sites have agreed (%)", draw, legend, label_length=4)
+    return Panel(title, "Users on whom the sites have agreed", draw, legend, 4, y_label="Users (%)")
+
+
+def detection(entries: Sequence[Entry]) -> Panel:
+    """Return the distribution of the time from a leave until an app acted, over all runs."""
+    waits = [[ms for run in one.outcome.runs for ms in run.waits_ms or ()] for one in entries]
+    reported = [sorted(ms for ms in some if ms is not None) for some in waits]
+    end_ms = round(1.1 * max([1_000, *(some[-1] for some in reported if some)]))
+    times = np.linspace(0, end_ms, _CURVE_POINTS)
+    curves = [
+        Curve(
+            entry.label,
+            entry.style,
+            times.tolist(),
+            (100 * np.searchsorted(some, times, "right") / len(every)).tolist(),
+        )
+        for entry, some, every in zip(entries, reported, waits, strict=True)
+        if every
+    ]
+
+    def draw(axes: Axes) -> None:
+        time_axis(axes, end_ms, "Time since the leave")
+        axes.set(ylim=(-4, 106), yticks=range(0, 101, 25))
+        axes.yaxis.grid(visible=True)
+        draw_curves(axes, curves)
+
+    legend = [key_of(curve.label, curve.style) for curve in curves]
+    title, subtitle = "Leaves reported so far", "Higher and further left is better"
+    return Panel(title, subtitle, draw, legend, 4, 2.4, y_label="Leaves (%)")
 
 
 def latencies(entries: Sequence[Entry]) -> list[Panel]:

@@ -38,15 +38,19 @@ from presence_actors.lab.experiments.report.panels import (
 )
 from presence_actors.lab.experiments.report.wording import (
     fault_name,
+    fault_names,
+    fault_target,
     format_amount,
     format_median,
     format_span,
     format_total,
+    leaves_text,
     listed,
+    site_group,
     verdict_counts,
 )
 from presence_actors.lab.experiments.results import OFFLINE_COUNTS, Outcome, Report, Series, Verdict
-from presence_actors.lab.experiments.schedule import Link, SiteFault, SiteFaultKind, Verb, site_name
+from presence_actors.lab.experiments.schedule import SiteFaultKind, Verb, site_name
 
 __all__ = ["comparison_plots", "overview_plot", "plots_of", "schedule_plot"]
 
@@ -54,14 +58,8 @@ __all__ = ["comparison_plots", "overview_plot", "plots_of", "schedule_plot"]
 
 _IMPAIRED: Final = "#a8231b"
 _DASHES: Final = (0, (3, 2))
-_AT_SITE: Final = {
-    SiteFaultKind.CLIENT_CUT: "its devices are cut off",
-    SiteFaultKind.GATEWAY_CUT: "has no replica",
-    SiteFaultKind.KILL: "is killed",
-    SiteFaultKind.POWER_OFF: "has no power",
-}
 _LANE_LABELS_MAX: Final = 9
-_NAMED_SITES_MAX: Final = 3
+_KEY_LENGTH_MAX: Final = 36
 
 
 def schedule_plot(report: Report) -> Plot:
@@ -91,7 +89,7 @@ def _sites(report: Report) -> Panel:
     angles = [-math.pi / 2 - 2 * math.pi * (site + 0.5) / count for site in range(count)]
     places = [(1.5 * math.cos(angle), math.sin(angle)) for angle in angles]
     impaired = {link for fault in report.faults for link in fault.links}
-    first = report.faults[0]
+    hit = {fault.site for fault in report.faults}
 
     def draw(axes: Axes) -> None:
         heights = [y for _, y in places]
@@ -104,7 +102,7 @@ def _sites(report: Report) -> Panel:
                 ends = places[link[0]], places[link[1]]
                 axes.add_patch(_link(*ends, is_impaired=link in impaired, is_directed=not is_even))
         for site, (x, y) in enumerate(places):
-            colour = _IMPAIRED if site == first.site else INK
+            colour = _IMPAIRED if site in hit else INK
             axes.plot(x, y, "o", markersize=20, color=colour, zorder=3, clip_on=False)
             axes.text(
                 x,
@@ -129,18 +127,37 @@ def _sites(report: Report) -> Panel:
                     va="center_baseline",
                 )
 
-    legend: list[Artist] = []
+    legend = _site_keys(report)
     if len(impaired) < count * (count - 1):
-        legend.append(Line2D([], [], color=TRUTH, label="intact"))
-    if impaired:
-        legend.append(Line2D([], [], color=_IMPAIRED, linestyle=_DASHES, label=fault_name(first)))
-    if first.site is not None:
-        what = _AT_SITE[first.kind]
-        legend.append(Line2D([], [], color=_IMPAIRED, marker="o", linestyle="", label=what))
-    subtitle = "With the error of each clock" if any(report.clocks_ms) else "During the fault"
+        legend.insert(0, Line2D([], [], color=TRUTH, label="intact"))
     return Panel(
-        "Sites and links", subtitle, draw, legend, label_length=0, height=1.7, has_x_axis=False
+        "Sites and links", _sites_subtitle(report), draw, legend, 0, height=1.7, has_x_axis=False
     )
+
+
+def _site_keys(report: Report) -> list[Artist]:
+    keys: list[Artist] = []
+    if names := dict.fromkeys(fault_name(fault) for fault in report.faults if fault.links):
+        label = listed(names) if len(listed(names)) <= _KEY_LENGTH_MAX else "impaired"
+        keys.append(Line2D([], [], color=_IMPAIRED, linestyle=_DASHES, label=label))
+    sites: dict[str, list[int]] = {}
+    for fault in report.faults:
+        if fault.site is not None:
+            sites.setdefault(fault_name(fault), []).append(fault.site)
+    return keys + [
+        Line2D([], [], color=_IMPAIRED, marker="o", ls="", label=f"{name} of {site_group(some)}")
+        for name, some in sites.items()
+    ]
+
+
+def _sites_subtitle(report: Report) -> str:
+    if any(report.clocks_ms):
+        return "With the error of each clock"
+    sites, size = report.layout.sites, report.layout.zone_size
+    if 1 < size < sites:
+        zones = (site_group(range(first, first + size)) for first in range(0, sites, size))
+        return f"Zones: {listed(zones)}"
+    return "During the fault" if len(report.faults) == 1 else "All faults of the run"
 
 
 def _link(
@@ -161,10 +178,12 @@ def _link(
 
 
 def _faults(report: Report) -> Panel:
+    names = fault_names(report)
     lanes: dict[str, list[tuple[int, int]]] = {}
     for fault in report.faults:
         span = (fault.start_ms, (fault.end_ms or report.end_ms) - fault.start_ms)
-        lanes.setdefault(_lane(fault, report.layout.sites), []).append(span)
+        name = f"{fault_name(fault)}, " if len(names) > 1 else ""
+        lanes.setdefault(name + fault_target(fault, report.layout.sites), []).append(span)
     stride = math.ceil(len(lanes) / _LANE_LABELS_MAX)
 
     def draw(axes: Axes) -> None:
@@ -176,30 +195,9 @@ def _faults(report: Report) -> Panel:
         for place, spans in enumerate(lanes.values()):
             axes.broken_barh(spans, (place - 0.3, 0.6), facecolor=_IMPAIRED)
 
-    name = fault_name(report.faults[0]).capitalize()
-    subtitle = f"{name} that never ends" if report.heal_ms is None else f"{name} over time"
+    subtitle = f"{names[0].capitalize() if len(names) == 1 else 'Each fault'} over time"
+    subtitle += ", without a heal" * (report.heal_ms is None)
     return Panel("Faults", subtitle, draw, label_length=max(map(len, lanes)) + 1)
-
-
-def _lane(fault: SiteFault, sites: int) -> str:
-    """Name what a fault affects, as in "ab ↔ cd" or "b → a"."""
-    if fault.site is not None:
-        return f"site {site_name(fault.site)}"
-    if sites > 2 and len(fault.links) == sites * (sites - 1):  # noqa: PLR2004 - one link has a name
-        return "all links"
-    onward: list[Link] = [
-        link for link in fault.links if link < link[::-1] or link[::-1] not in fault.links
-    ]
-    senders, receivers = (sorted(set(side)) for side in zip(*onward, strict=True))
-    return (
-        f"{_group(senders)} {'→' if len(onward) == len(fault.links) else '↔'} {_group(receivers)}"
-    )
-
-
-def _group(sites: list[int]) -> str:
-    names = [site_name(site) for site in sites]
-    is_range = len(sites) >= _NAMED_SITES_MAX and sites[-1] - sites[0] == len(sites) - 1
-    return f"{names[0]}–{names[-1]}" if is_range else ",".join(names)
 
 
 # What each site believes over time: a panel for each strategy, and a strip for each site.
@@ -222,7 +220,7 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
         "The counts are for all sites."
     )
     report, runs = entries[0].report, entries[0].outcome.runs
-    if report.faults[0].kind is SiteFaultKind.CLIENT_CUT:
+    if any(fault.kind is SiteFaultKind.CLIENT_CUT for fault in report.faults):
         caption += " A device that has lost its network may rightly be shown as offline."
     if report.experiment.users > report.experiment.live_users:
         caption += " The users loaded in bulk are not counted."
@@ -230,12 +228,12 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
         caption += f" This is the first run, with seed {runs[0].seed}."
     sites = report.watched_sites
     # A single strategy has the room for a panel per site.
-    groups = [sites] if len(entries) > 1 else [range(site, site + 1) for site in sites]
+    groups = [sites] if len(entries) > 1 else [[site] for site in sites]
     drawn = [_beliefs_panel(entry, group, top) for entry in entries for group in groups]
     return Plot("beliefs", "What each site believes", caption, drawn)
 
 
-def _beliefs_panel(entry: Entry, sites: range, top: int) -> Panel:
+def _beliefs_panel(entry: Entry, sites: Sequence[int], top: int) -> Panel:
     colour, sampled, times = entry.style.colour, entry.series, np.array(entry.times_ms)
     present: dict[str, Any] = {"facecolor": to_rgba(colour, 0.55), "linewidth": 0}
     # Opaque, since an SVG would fade the hatching with the fill.
@@ -259,10 +257,11 @@ def _beliefs_panel(entry: Entry, sites: range, top: int) -> Panel:
         axes.set_yticks(list(labels), labels.values(), size=8.5)
         axes.hlines(floors, 0, entry.report.end_ms, TRUTH, linewidth=0.8)
         for site, floor in zip(sites, floors, strict=True):
-            sure = np.add(sampled.present[site], floor)
+            index = entry.report.watched_sites.index(site)
+            sure = np.add(sampled.present[index], floor)
             _fill(axes, times, np.full_like(sure, floor), sure, present)
-            if any(sampled.doubted[site]):
-                _fill(axes, times, sure, sure + sampled.doubted[site], doubt)
+            if any(sampled.doubted[index]):
+                _fill(axes, times, sure, sure + sampled.doubted[index], doubt)
             axes.plot(times, np.add(sampled.truth, floor), **truth)
             axes.annotate(
                 f"site {site_name(site)}",
@@ -278,14 +277,16 @@ def _beliefs_panel(entry: Entry, sites: range, top: int) -> Panel:
         Line2D([], [], label="truth", **truth),
         Patch(label="present", **present),
         Patch(label="doubt", **doubt),
-        panels.fault_key(entry.report),
+        *panels.fault_keys(entry.report),
     ]
     run = entry.outcome.runs[0]
     unmarked, marked = (format_total(key, [run]) for key in OFFLINE_COUNTS[0])
     title = f"{entry.label}: {run.verdict}" if entry.outcome.shown_verdict else entry.label
     subtitle = f"False offlines: {unmarked}, plus marked: {marked}"
     height = max(_PANEL_INCHES_MIN, _STRIP_INCHES_MIN * len(sites))
-    return Panel(title, subtitle, draw, legend, len(f"{top:,}") + 1, height)
+    return Panel(
+        title, subtitle, draw, legend, len(f"{top:,}") + 1, height, y_label="Users (count)"
+    )
 
 
 def _fill(
@@ -308,6 +309,7 @@ _LATENCY_CAPTION: Final = (
 
 #: Rates are averaged over this time. Otherwise each round of gossip would be a spike.
 _WINDOW_MS: Final = 1_000
+_MARKER_INCHES: Final = 0.1
 
 
 def plots_of(report: Report) -> list[Plot]:
@@ -315,7 +317,19 @@ def plots_of(report: Report) -> list[Plot]:
     styles = styles_of(report.outcomes)
     entries = [Entry(one.label, styles[one.label], one, report) for one in report.outcomes]
     plots = (beliefs_plot, _agreement, _false_offlines, _ghosts, _doubt, _events, _repair, _latency)
-    return [plot(entries) for plot in plots]
+    has_waits = any(run.waits_ms for run in report.outcomes[0].runs)
+    return [plot(entries) for plot in ((_detection, *plots) if has_waits else plots)]
+
+
+def _detection(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "time-to-detect",
+        "Time to detect a leave",
+        f"The time until the app at each site acted, for {leaves_text(entries[0].report)}. A line "
+        "ends below 100 % by the share that was never reported. It starts above 0 where an app "
+        "had acted wrongly before the leave.",
+        [panels.detection(entries)],
+    )
 
 
 def _agreement(entries: Sequence[Entry]) -> Plot:
@@ -386,7 +400,14 @@ def _events(entries: Sequence[Entry]) -> Plot:
         "Every change that a watcher sees is an event, and so is a mark of doubt. With one event "
         "for each true change, a line would follow the truth.",
         [
-            series("Events so far", "Mean of the sites' watchers", entries, _so_far, truth=truth),
+            series(
+                "Events so far",
+                "Mean of the sites' watchers",
+                entries,
+                _so_far,
+                y_label="Events (count)",
+                truth=truth,
+            ),
             measure("events_per_change", entries),
             summary("Largest burst", "Most events per second at a watcher", entries, _burst),
         ],
@@ -399,11 +420,18 @@ def _repair(entries: Sequence[Entry]) -> Plot:
         "Bytes of repair against the difference",
         "Repair is all traffic between sites from the heal until they agree. The difference is "
         "the number of users who acted during the fault. Models have frames of their own, "
-        "and on hosts the headers of packets count.",
+        "and in namespaces the headers of packets count.",
         [
             _by_difference(entries),
             measure("repair_bytes", entries),
-            series("Traffic", "Between all sites (log)", entries, _traffic, log_unit="B/s"),
+            series(
+                "Traffic",
+                "Between all sites",
+                entries,
+                _traffic,
+                y_label="Bytes per second (log)",
+                log_unit="B/s",
+            ),
         ],
     )
 
@@ -449,27 +477,54 @@ def _by_difference(entries: Sequence[Entry]) -> Panel:
     ]
     keys = [panels.key_of(entry.label, entry.style) for entry in entries]
     for key in keys:
-        # Hollow, so that a marker cannot hide another one.
-        key.set(ls="", ms=7, markerfacecolor="none", markeredgecolor=key.get_color(), mew=1.3)
+        key.set(ls="", ms=6, markerfacecolor="none", markeredgecolor=key.get_color(), mew=1.3)
 
     def draw(axes: Axes) -> None:
-        axes.set_xlabel("Users who acted during the fault")
+        axes.set_xlabel("Users who acted during the fault (count)")
         every = [point for some in points for point in some]
         if not every:
             axes.set(xticks=[], yticks=[])
             is_healed = entries[0].report.heal_ms is not None
             panels.say(axes, "No repair was measured." if is_healed else NO_HEAL)
             return
-        axes.set_xlim(0, 1.15 * max(1, *(users for users, _ in every)))
+        axes.set_xlim(0, 1.3 * max(1, *(users for users, _ in every)))
         panels.count_axis(axes.xaxis)
         panels.log_axis(axes, "y", [size for _, size in every], "B")
-        for key, some in zip(keys, points, strict=True):
+        for key, some in zip(keys, _moved_apart(axes, points), strict=True):
             (line,) = axes.plot([users for users, _ in some], [size for _, size in some])
             line.update_from(key)
             line.set(transform=axes.transData, clip_on=False)
 
     legend = [key for key, some in zip(keys, points, strict=True) if some]
-    return Panel("Repair by difference", "Bytes (log), one mark for each run", draw, legend, 7)
+    return Panel(
+        "Repair by difference",
+        "A mark for each run, moved aside if hidden",
+        draw,
+        legend,
+        7,
+        y_label="Repair (bytes, log)",
+    )
+
+
+def _moved_apart(
+    axes: Axes, groups: Sequence[Sequence[tuple[float, float]]]
+) -> list[list[tuple[float, float]]]:
+    """Move each point sideways until no point of an earlier group is under it."""
+    step = _MARKER_INCHES * axes.figure.dpi
+    shifts = sorted(range(-len(groups), len(groups) + 1), key=abs)
+    taken, moved = np.empty((0, 2)), []
+    for group in groups:
+        own = axes.transData.transform(np.reshape(group, (-1, 2)))
+        for point in own:
+            free = (
+                shift
+                for shift in shifts
+                if np.all(np.hypot(*(taken - point - (shift * step, 0)).T) >= 0.99 * step)
+            )
+            point[0] += step * next(free, 0)
+        taken = np.vstack([taken, own])
+        moved.append([(x, y) for x, y in axes.transData.inverted().transform(own)])
+    return moved
 
 
 # Several reports, overlaid.

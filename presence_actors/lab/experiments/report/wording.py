@@ -9,9 +9,8 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.lab.experiments.definition import DRAWN, Strategy, Target
+from presence_actors.lab.experiments.definition import CUSTOM, DRAWN, Strategy, Target
 from presence_actors.lab.experiments.results import (
-    APP_MEASURES,
     MEASURES,
     OFFLINE_COUNTS,
     Estimate,
@@ -19,42 +18,63 @@ from presence_actors.lab.experiments.results import (
     Report,
     Rule,
     RunResult,
+    Sweep,
     TraceFacts,
 )
-from presence_actors.lab.experiments.schedule import SiteFault, SiteFaultKind, site_name
+from presence_actors.lab.experiments.schedule import (
+    Form,
+    Layout,
+    SiteFault,
+    SiteFaultKind,
+    site_name,
+)
 
 __all__ = [
     "APP_COLUMNS",
     "APP_TEXT",
     "CAVEAT",
     "LIMITS",
+    "MAIN_COLUMNS",
     "NEED_AGREEMENT",
     "NOT_RECORDED",
     "NO_VALUE",
     "PLACES",
     "RULE_TITLES",
+    "app_columns",
     "broken_rules",
     "code_of",
+    "common_lines",
     "counted",
     "differing_parameters",
     "fault_name",
+    "fault_names",
+    "fault_target",
     "format_amount",
+    "format_brief",
     "format_estimate",
     "format_interval",
     "format_measure",
     "format_median",
     "format_range",
+    "format_rounded",
     "format_span",
     "format_total",
     "labels_of",
+    "layout_text",
+    "leaves_text",
     "listed",
     "missing_cell",
+    "outcomes_by_label",
     "parameters_of",
     "place_of",
     "runs_with",
     "seeds_of",
     "setting_of",
+    "setup_text",
+    "site_group",
     "source_of",
+    "spread_text",
+    "sweep_text",
     "trace_text",
     "verdict_counts",
 ]
@@ -69,7 +89,7 @@ NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
 PLACES: Final = {
     Target.SIM: "in virtual time",
     Target.RAY: "on Ray",
-    Target.HOSTS: "on separate hosts",
+    Target.HOSTS: "in network namespaces of one computer",
 }
 RULE_TITLES: Final = {
     Rule.FALSE_OFFLINE: "false offlines",
@@ -86,16 +106,20 @@ CAVEAT: Final = (
 #: Explains the table of what an app lives through.
 APP_TEXT: Final = (
     "An app at each site acts when a user whom it saw present is certainly offline. The order is "
-    "by wrong actions, and then by the wait. Last come those that say too little: they report no "
-    "leave, or under a tenth of their answers during the fault are right and certain."
+    "by wrong actions, and then by the mean wait from a leave to the action. A leave that was "
+    "never reported counts until the user returned or the run ended. Last come those that say too "
+    "little: they report no leave, serve under half of the logins, or are right and certain in "
+    "under a tenth of their answers during the fault."
 )
-APP_COLUMNS: Final = (*APP_MEASURES, "right_share")
+#: The measures of the plot for an app, and those of its tables.
+MAIN_COLUMNS: Final = ("wrong_actions", "wait_s", "unreported_share", "served_share")
+APP_COLUMNS: Final = (*MAIN_COLUMNS, "unserved_s", "right_share")
 LIMITS: Final = {
     "Models are not products": "A rival that ran in virtual time is a short model of an idea, and "
     "the built-in ones come from the same project as the service and the rules. A model takes no "
     "time to compute, and its frames carry less than ours.",
-    "An adapter is one set-up": "A rival that ran on hosts is a real system with one recipe and "
-    "one choice of timeouts. Longer timeouts trade wrong actions for a later offline.",
+    "An adapter is one set-up": "A rival that ran in namespaces is a real system with one recipe "
+    "and one choice of timeouts. Longer timeouts trade wrong actions for a later offline.",
     "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
     "service was designed around such marks. An app that ignores the mark shows each marked "
     "false offline as a real leave.",
@@ -104,14 +128,18 @@ LIMITS: Final = {
     "Valid does not mean right": "During a fault, a missed arrival, an outdated status and a "
     "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
     "choices, and their defaults suit our settings.",
-    "The judge sees statuses only": "Each site has one watcher, and each user one device. There "
-    "are no rooms or intents. A leave from one of our rooms has no mark.",
+    "The judge sees statuses only": "Each site has one watcher, and each user at most two devices. "
+    "There are no rooms or intents. A leave from one of our rooms has no mark.",
     "A run is a sample": "A verdict holds for these faults, this workload and these seeds. It "
     "proves nothing about others.",
 }
 
 _DIGITS: Final = 3
 _SITES_NAMED_MAX: Final = 9
+_RANGE_MIN: Final = 3
+#: Up to this many runs, the interval of an `Estimate` is their whole range.
+_WHOLE_RANGE_MAX: Final = 8
+_NUMBERS: Final = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 _BYTES: Final = ((1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
 _SPANS: Final = ((3_600_000, "h"), (60_000, "min"))
 
@@ -172,6 +200,50 @@ def format_median(key: str, outcome: Outcome) -> str:
     return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
 
 
+def format_rounded(key: str, value: float) -> str:
+    """Format a value without its unit, and with a decimal only where that matters."""
+    unit = MEASURES[key].unit
+    # Rounded, these would claim "never" or "always".
+    is_near_end = 0 < value < 1 or (unit == "%" and 0 < 100 - value < 1)
+    if is_near_end:
+        return f"{min(max(value, 0.1), 99.9):.1f}".removesuffix(".0")
+    is_fine = unit != "%" and value < 10  # noqa: PLR2004 - one digit
+    return f"{value:,.{int(is_fine)}f}".removesuffix(".0")
+
+
+def format_brief(key: str, outcome: Outcome) -> str:
+    """Format a rounded median and its interval, as in "12 s (9.5-15)", or say why there is none."""
+    if (found := outcome.estimates.get(key)) is None:
+        return format_median(key, outcome)
+    median, low, high = (format_rounded(key, one) for one in (found.median, found.low, found.high))
+    return f"{median} {MEASURES[key].unit}".rstrip() + (f" ({low}-{high})" if low != high else "")
+
+
+def app_columns(report: Report, keys: Sequence[str] = APP_COLUMNS) -> list[str]:
+    """Return those keys that a report has. Before version 5, its only wait is `leave_s`."""
+    recorded = report.outcomes[0].estimates
+    chosen = ("leave_s" if key == "wait_s" and key not in recorded else key for key in keys)
+    return [key for key in chosen if key in recorded]
+
+
+def leaves_text(report: Report) -> str:
+    """Say how many leaves the waits are from. Return "" if the report did not record that."""
+    runs = report.outcomes[0].runs
+    if "leaves" not in runs[0].measures:
+        return ""
+    leaves = round(sum(run.measures["leaves"] or 0 for run in runs))
+    return f"{counted(leaves, 'leave')} in {counted(len(runs), 'run')}"
+
+
+def spread_text(reports: Iterable[Report]) -> str:
+    """Say what the values and their intervals are."""
+    counts = sorted({report.experiment.repeat for report in reports})
+    if counts == [1]:
+        return "Each value is from one seed."
+    interval = "their range" if counts[-1] <= _WHOLE_RANGE_MAX else "its interval of confidence"
+    return f"Each value is the median of {' or '.join(map(str, counts))} seeds, with {interval}."
+
+
 def format_total(key: str, runs: Sequence[RunResult]) -> str:
     """Format the sum of a count over some runs, or say that the report lacks the count."""
     counts = [count for run in runs if (count := run.measures.get(key)) is not None]
@@ -228,6 +300,30 @@ def labels_of(reports: Sequence[Report]) -> list[str]:
     return list(dict.fromkeys(labels))
 
 
+def outcomes_by_label(reports: Mapping[str, Report]) -> dict[str, dict[str, Outcome]]:
+    """Return {label: {name of a report: its outcome}}."""
+    found: dict[str, dict[str, Outcome]] = {}
+    for name, report in reports.items():
+        for one in report.outcomes:
+            found.setdefault(one.label, {})[name] = one
+    return found
+
+
+def common_lines(sweep: Sweep) -> list[str]:
+    """Return the lines of faults that a sweep does not change."""
+    first, *others = sweep.reports.values()
+    return [line for line in first.lines if all(line in other.lines for other in others)]
+
+
+def sweep_text(sweep: Sweep) -> str:
+    """Say what the values of a sweep's table are, and how many leaves they are from."""
+    leaves = (
+        f"{format_total('leaves', report.outcomes[0].runs)} at {value}"
+        for value, report in sweep.reports.items()
+    )
+    return f"{spread_text(sweep.reports.values())} Leaves in all runs: {listed(leaves)}."
+
+
 def missing_cell(report: Report, label: str) -> str:
     """Say why a report has no outcome with this label."""
     return "failed" if any(one.label == label for one in report.failures) else "not run"
@@ -282,6 +378,66 @@ def fault_name(fault: SiteFault) -> str:
             return fault.kind.replace("-", " ")
 
 
+def fault_names(report: Report) -> list[str]:
+    """Name the different faults of a report, in the order in which they begin."""
+    return list(dict.fromkeys(map(fault_name, report.faults)))
+
+
+def fault_target(fault: SiteFault, sites: int) -> str:
+    """Name what a fault affects, as in "a,b ↔ c,d" or "b → a"."""
+    if fault.site is not None:
+        return f"site {site_name(fault.site)}"
+    if sites > 2 and len(fault.links) == sites * (sites - 1):  # noqa: PLR2004 - one link has a name
+        return "all links"
+    onward = [link for link in fault.links if link < link[::-1] or link[::-1] not in fault.links]
+    senders = {sender for sender, _ in onward}
+    if len(onward) == len(fault.links):
+        return f"{site_group(senders)} → {site_group(receiver for _, receiver in onward)}"
+    one_side = {sender for sender, receiver in fault.links if receiver == onward[0][1]}
+    other_side = {receiver for _, receiver in fault.links} - one_side
+    if len(fault.links) == 2 * len(one_side) * len(other_side):
+        return f"{site_group(one_side)} ↔ {site_group(other_side)}"
+    return f"among {site_group(one_side | other_side)}"
+
+
+def site_group(sites: Iterable[int]) -> str:
+    """Name some sites, as in "a,c" or "a–e"."""
+    ordered = sorted(set(sites))
+    names = [site_name(site) for site in ordered]
+    is_range = _RANGE_MIN <= len(ordered) == ordered[-1] - ordered[0] + 1
+    return f"{names[0]}–{names[-1]}" if is_range else ",".join(names)
+
+
+def _faults_text(report: Report) -> str:
+    names, heal_ms = listed(fault_names(report)), report.heal_ms
+    if len(report.faults) == 1:
+        span = "good" if heal_ms is None else format_span(heal_ms - report.fault_ms)
+        return f"{names} for {span}"
+    end = "on" if heal_ms is None else f"to {format_span(heal_ms)}"
+    return f"{len(report.faults):,} faults ({names}) from {format_span(report.fault_ms)} {end}"
+
+
+def layout_text(layout: Layout) -> str:
+    """Say what the sites are in our service, as in "six machines in two zones of three"."""
+    sites = _in_words(layout.sites)
+    match layout.form:
+        case Form.ZONES:
+            return f"{sites} zones of {_in_words(layout.nodes)} node{'s' * (layout.nodes > 1)}"
+        case Form.NODES:
+            return f"{sites} nodes of one zone"
+        case Form.GATEWAYS:
+            return f"{sites} gateways of one zone with as many separate workers"
+        case Form.MACHINES if layout.zones == 1:
+            return f"{sites} machines in one zone"
+        case Form.MACHINES:
+            zones, size = _in_words(layout.zones), _in_words(layout.zone_size)
+            return f"{sites} machines in {zones} zones of {size}"
+
+
+def _in_words(number: int) -> str:
+    return _NUMBERS[number] if number < len(_NUMBERS) else str(number)
+
+
 def seeds_of(reports: Sequence[Report]) -> str:
     """Name the seeds of some reports, as in "seed 7" or "seeds 7 to 11"."""
     spans = sorted({(one.experiment.seed, one.experiment.repeat) for one in reports})
@@ -290,22 +446,30 @@ def seeds_of(reports: Sequence[Report]) -> str:
 
 
 def place_of(report: Report) -> str:
-    """Say where the strategies of a report ran."""
-    if len({outcome.on for outcome in report.outcomes}) == 1:
+    """Say where the systems of a report ran."""
+    places: dict[Target, list[str]] = {}
+    for one in report.outcomes:
+        places.setdefault(one.on, []).append(one.label)
+    if len(places) == 1:
         return PLACES[report.outcomes[0].on]
-    real = listed(one.label for one in report.outcomes if one.on is not Target.SIM)
-    return f"{real} {PLACES[report.experiment.on]}, the others {PLACES[Target.SIM]}"
+    *fewer, most = sorted(places, key=lambda on: (len(places[on]), on is Target.SIM))
+    named = (f"{listed(places[on])} {PLACES[on]}" for on in fewer)
+    rest = "the others" if len(places[most]) > 1 else places[most][0]
+    return ", ".join([*named, f"{rest} {PLACES[most]}"])
+
+
+def setup_text(report: Report) -> str:
+    """Name the layout, and where each system ran, in two sentences."""
+    return f"The sites are {layout_text(report.layout)}. Ran {place_of(report)}."
 
 
 def setting_of(report: Report) -> list[str]:
     """Return the facts that a reader needs beside any result of a report."""
     experiment = report.experiment
-    fault = fault_name(report.faults[0])
-    span = "good" if report.heal_ms is None else format_span(experiment.duration_ms)
     return [
-        counted(report.layout.sites, "site"),
+        layout_text(report.layout),
         counted(experiment.users, "user"),
-        f"{'cuts' if len(report.faults) > 1 else fault} for {span}",
+        _faults_text(report),
         *([f"clock skew of {format_span(experiment.skew_ms)}"] if experiment.skew_ms else []),
         place_of(report),
         seeds_of([report]),
@@ -335,16 +499,27 @@ _TITLES: Final = {
     "actions": "Actions per user and minute",
     "ttl_ms": "TTL",
     "down_after_ms": "Gossip drops a site after",
+    "second_devices": "Users with a second device",
+    "notice_ms": "Time to notice a stopped site",
+    "pinned": "Devices are pinned",
     "fresh_ms": "Freshness limit",
 }
 _SETTING: Final = "Setting "
-_SHARES: Final = ("loss", "moves", "crashes")
+_SHARES: Final = ("loss", "moves", "crashes", "second_devices")
 
 
 def parameters_of(report: Report) -> dict[str, str]:
     """Return {title: value} for the parameters that had an effect on a report."""
     experiment = report.experiment
+    is_custom = experiment.topology == CUSTOM
     applies = {
+        "faults": is_custom,
+        "warm_up_ms": not is_custom,
+        # It is the time for which a fault without an end is measured.
+        "duration_ms": not is_custom or report.heal_ms is None,
+        "notice_ms": any(fault.kind.stops_site for fault in report.faults),
+        "one_zone": False,
+        "zones": False,
         "loss": experiment.topology == "lossy",
         "delay_ms": experiment.topology == "slow",
         "period_ms": experiment.topology == "flapping",
@@ -353,7 +528,12 @@ def parameters_of(report: Report) -> dict[str, str]:
         "settings": False,
         "systems": bool(experiment.systems),
     }
-    fields = msgspec.structs.asdict(experiment) | {"sites": report.layout.sites}
+    fields = msgspec.structs.asdict(experiment) | {
+        "sites": report.layout.sites,
+        "faults": "; ".join(experiment.faults),
+        "notice_ms": format_range(*map(format_span, experiment.notice_ms)),
+        "layout": layout_text(report.layout),
+    }
     if report.trace:
         applies |= dict.fromkeys(DRAWN, False)
         fields["trace_from"] = report.trace.start

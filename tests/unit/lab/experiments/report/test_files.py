@@ -2,16 +2,16 @@
 
 import json
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Strategy
-from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.report.files import encode_report, read_report, write_file
-from presence_actors.lab.experiments.results import REPORT_VERSION, Recording, Rule, Verdict
-from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3
+from presence_actors.lab.experiments.report.histories import read_recording
+from presence_actors.lab.experiments.results import REPORT_VERSION, Rule, Verdict
+from presence_actors.lab.experiments.runner import judged_again
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, GOLDEN_V4, GOLDEN_V5
 
 TEXT = (GOLDEN / "report.json").read_bytes()
 
@@ -76,17 +76,20 @@ def test_a_report_of_version_3_opens_for_ever():
     assert keeps(json.loads(encode_report(report)), stored)
 
 
-def test_a_report_of_version_4_and_its_history_open_for_ever():
-    folder = GOLDEN.with_name("report-v4")
+@pytest.mark.parametrize(("folder", "version"), [(GOLDEN_V4, 4), (GOLDEN_V5, 5)])
+def test_a_report_with_histories_opens_and_is_judged_alike_for_ever(folder, version):
     report = read_report(folder)
-    assert keeps(
-        json.loads(encode_report(report)), json.loads((folder / "report.json").read_bytes())
-    )
-    (toy,) = report.outcomes
-    assert (report.faults[0].kind, toy.label, toy.shown_verdict) == ("power-off", "toy", None)
-    saved = msgspec.json.decode((folder / "histories/toy-0.json").read_bytes(), type=Recording)
-    again = judge(saved.experiment, saved.schedule, saved.history)
-    assert keeps(again.measures, toy.runs[0].measures)
+    (outcome,) = report.outcomes
+    (run,) = outcome.runs
+
+    saved = read_recording(folder, outcome.label, run.seed)
+    again = judged_again(outcome, report.experiment, [saved])
+
+    stored = json.loads((folder / "report.json").read_bytes())
+    assert report.version == version
+    assert keeps(json.loads(encode_report(report)), stored)
+    assert keeps(again.runs[0].measures, run.measures)
+    assert again.verdict is outcome.verdict
 
 
 @pytest.mark.parametrize("path", [GOLDEN, GOLDEN_V2, GOLDEN_V3])

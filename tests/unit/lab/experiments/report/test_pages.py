@@ -16,7 +16,7 @@ from presence_actors.lab.experiments.report.pages import (
 )
 from presence_actors.lab.experiments.report.wording import LIMITS
 from presence_actors.lab.experiments.results import MEASURES
-from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, PLOTS, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, GOLDEN_V4, GOLDEN_V5, PLOTS, quick_report
 
 pytestmark = pytest.mark.slow
 
@@ -40,12 +40,11 @@ def page(tmp_path_factory):
 @pytest.fixture
 def undrawn(monkeypatch):
     """Leave out the plots, which take most of a page's time."""
-    for module in (pages, pages, pages):
-        monkeypatch.setattr(module, "publish", lambda *_: "")
+    monkeypatch.setattr(pages, "publish", lambda *_: "")
 
 
 def test_the_json_and_a_picture_of_each_plot_are_beside_the_page(page):
-    pictures = {f"{name}.png" for name in PLOTS}
+    pictures = {f"{name}.{suffix}" for name in PLOTS for suffix in ("png", "svg", "pdf")}
 
     assert {path.name for path in page.parent.iterdir()} == {page.name, "report.json", *pictures}
     assert page.with_name("report.json").read_bytes() == encode_report(REPORT)
@@ -176,3 +175,19 @@ def test_an_overview_without_reports_still_gives_the_reasons(tmp_path):
     page = write_overview([], {"halves": "it needs root"}, tmp_path)
 
     assert "halves it needs root" in text_of(page, "left-out")
+
+
+def test_a_page_names_its_layout_its_place_and_its_faults(tmp_path):
+    page = write_report(read_report(GOLDEN_V5), tmp_path, {}, plots=False)
+
+    text = text_of(page)
+    assert "The sites are three machines in one zone. Ran in virtual time. 3s kill b" in text
+    assert "Mistakes per hour Wait Never reported Logins served" in text_of(page, "app")
+    assert "Warm-up" not in text
+
+
+def test_a_report_of_version_4_shows_the_wait_that_it_has(tmp_path):
+    page = write_report(read_report(GOLDEN_V4), tmp_path, {}, plots=False)
+
+    assert "System Wrong actions Leave to offline Never reported Right" in text_of(page, "app")
+    assert "in network namespaces" in text_of(page)

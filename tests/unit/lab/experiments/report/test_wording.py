@@ -7,15 +7,18 @@ from presence_actors.lab.experiments.definition import Target
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.wording import (
     differing_parameters,
+    format_brief,
     format_estimate,
     format_measure,
     format_median,
     format_span,
+    layout_text,
     parameters_of,
     place_of,
 )
 from presence_actors.lab.experiments.results import Estimate
-from tests.reports import GOLDEN
+from presence_actors.lab.experiments.schedule import Form, Layout
+from tests.reports import GOLDEN, GOLDEN_V5, with_measures
 
 REPORT = read_report(GOLDEN)
 
@@ -99,3 +102,52 @@ def test_a_report_says_that_only_ours_ran_on_ray():
 
     assert place_of(report) == "ours on Ray, the others in virtual time"
     assert place_of(replace(report, outcomes=others)) == "in virtual time"
+
+
+def test_real_systems_beside_a_simulated_ours_ran_in_namespaces():
+    ours, *others = REPORT.outcomes
+    report = replace(REPORT, outcomes=[ours, *(replace(one, on=Target.HOSTS) for one in others)])
+
+    assert place_of(report) == (
+        "ours in virtual time, the others in network namespaces of one computer"
+    )
+
+
+@pytest.mark.parametrize(
+    ("layout", "text"),
+    [
+        (Layout(sites=6, form=Form.MACHINES, zones=2), "six machines in two zones of three"),
+        (Layout(sites=3, form=Form.MACHINES), "three machines in one zone"),
+        (Layout(sites=2, form=Form.ZONES, nodes=2), "two zones of two nodes"),
+        (Layout(sites=3, form=Form.NODES), "three nodes of one zone"),
+    ],
+)
+def test_a_layout_has_a_name(layout, text):
+    assert layout_text(layout) == text
+
+
+@pytest.mark.parametrize(
+    ("key", "values", "text"),
+    [
+        ("wait_s", [9.54, 12.4, 15.2], "12 s (9.5-15)"),
+        ("wait_s", [12.1, 12.2, 12.3], "12 s"),
+        ("wrong_actions", [0, 1], "0.5 (0-1)"),
+        ("served_share", [0.02, 99.97, 100], "99.9 % (0.1-100)"),
+        ("served_share", [None], "–"),
+    ],
+)
+def test_a_brief_value_is_rounded_but_never_to_none_or_all(key, values, text):
+    assert format_brief(key, with_measures(REPORT.outcomes[0], "x", **{key: values})) == text
+
+
+def test_own_faults_differ_by_their_lines_and_not_by_times_that_they_ignore():
+    report = read_report(GOLDEN_V5)
+    changes = {"warm_up_ms": 1, "duration_ms": 1, "notice_ms": (20_000, 45_000), "pinned": True}
+    experiment = replace(report.experiment, faults=("3s kill a",), second_devices=0, **changes)
+
+    assert differing_parameters({"a": report, "b": replace(report, experiment=experiment)}) == {
+        "Faults": ["3s kill b; 13s restart b; 16s cut a | c for 4s", "3s kill a"],
+        "Users with a second device": ["50 %", "0 %"],
+        "Time to notice a stopped site": ["1 to 5 s", "20 to 45 s"],
+        "Devices are pinned": ["no", "yes"],
+    }
