@@ -47,6 +47,7 @@ _COLUMN: Final = 1.85
 #: The longest bar, which leaves room for its number.
 _BAR: Final = 1.25
 _CHARACTER: Final = 0.078
+_NAME_MAX: Final = 60
 #: What `figures` leaves free at both sides of the axes.
 _MARGINS: Final = 0.32
 
@@ -97,7 +98,8 @@ def _largest(key: str, outcomes: Sequence[Outcome]) -> float:
 
 def _band_head(axes: Axes, name: str, leaves: str, top: float, width: float) -> None:
     axes.add_artist(Rectangle((0, top), width, _BAND_HEAD - 0.03, facecolor=FAULT))
-    axes.text(0.06, top + 0.15, name, size=10, weight="bold", clip_on=True)
+    title = name if len(name) <= _NAME_MAX else f"…{name[1 - _NAME_MAX :]}"
+    axes.text(0.06, top + 0.15, title, size=10, weight="bold")
     axes.text(width - 0.06, top + 0.15, leaves, size=8.5, color=MUTED, ha="right")
 
 
