@@ -54,3 +54,33 @@ def test_a_partition_with_skewed_clocks_has_the_verdict_of_the_simulator(
     assert run.measures["repair_bytes"] > 0
     # Both sides noticed the cut.
     assert {belief.site for belief in history.beliefs if belief.shown is Status.DOUBT} == {0, 1}
+
+
+@pytest.mark.timeout(400)
+def test_a_zone_outlasts_a_pause_and_takes_back_a_machine_that_has_lost_its_power() -> None:
+    experiment = Experiment(
+        topology="custom",
+        faults=("2s pause b for 6s", "12s power-off c for 6s"),
+        on=Target.HOSTS,
+        strategies=("ours",),
+        zones=1,
+        users=30,
+        actions=4,
+        second_devices=0.3,
+        cool_down_ms=45_000,
+    )
+    require(real.why_left_out(experiment))
+    schedule = draw_schedule(experiment, seed=7)
+    before = descendants()
+    history = real.play(experiment, schedule, lambda _step, _share: None)
+    assert descendants() <= before
+
+    run = judge(experiment, schedule, history)
+    assert (run.verdict, run.findings) == (Verdict.VALID, [])
+    assert history.patience_ms == experiment.knobs.lost_grace_ms
+    assert run.measures["served_share"] == 100
+    doubts = [one.at_ms for one in history.beliefs if (one.site, one.shown) == (0, Status.DOUBT)]
+    assert any(2_000 < at_ms < 9_000 for at_ms in doubts)
+    sure = [one.at_ms for one in history.beliefs if (one.site, one.shown) == (2, Status.ONLINE)]
+    assert not any(12_500 < at_ms < 18_000 for at_ms in sure)
+    assert max(sure) > 18_000

@@ -1,8 +1,8 @@
 """Plays a schedule on real processes and in real time, for `--on ray` and `--on hosts`.
 
 A testbed provides the sites and their faults: `loopback` for `ray`, and `hosts`. The `player`
-keeps to the schedule. For our service it acts through `devices`, on `zones` or on `one_zone`. For
-any other system it acts through that system's `adapter`.
+keeps to the schedule. For our service it acts through `devices`, on `zones` or a `deployment`.
+For any other system it acts through that system's `adapter`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import LIVE_USERS_MAX, Experiment, Strategy, Target
@@ -69,14 +71,15 @@ def play(
     if (reason := why_left_out(experiment)) is not None:
         raise UsageError(f"{experiment.topology} cannot run on {experiment.on}: {reason}")
     raise_descriptor_limit()
+    knobs = experiment.knobs_of(strategy)
     running = hosts.running if experiment.on is Target.HOSTS else loopback.running
     with (
         tempfile.TemporaryDirectory(prefix="presence-experiment-") as folder,
-        running(schedule, experiment.knobs, Path(folder), progress) as (testbed, gateways),
+        running(schedule, knobs, Path(folder), progress) as (testbed, gateways),
     ):
-        return Player(
-            schedule, testbed, partial(OurUsers, experiment.knobs, gateways), progress
-        ).play()
+        users = partial(OurUsers, knobs, gateways)
+        history = Player(schedule, testbed, users, progress, strategy).play()
+    return replace(history, patience_ms=knobs.lost_grace_ms)
 
 
 def play_system(

@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Final, Protocol, Self, assert_never
-from urllib.parse import urlsplit
+from typing import Final, NamedTuple, Protocol, assert_never
 
 import msgspec
 
@@ -34,22 +33,26 @@ from presence_actors.core.events import (
     SessionEvent,
 )
 from presence_actors.core.ids import RequestId
-from presence_actors.core.session import SessionMachine
+from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,
     Doubt,
+    Goaway,
     Set,
     Statuses,
     StatusFrame,
     Sub,
 )
 from presence_actors.errors import Unavailable
-from presence_actors.lab.experiments.ours import watcher_name
+from presence_actors.lab.experiments.ours import Route, watcher_name
+from presence_actors.lab.experiments.real.client_relay import ClientRelay
+from presence_actors.lab.experiments.real.outages import Outages
 from presence_actors.lab.experiments.real.player import Stage
 from presence_actors.lab.experiments.schedule import (
     Action,
+    DeviceKey,
     SiteFault,
     SiteFaultKind,
     Verb,
@@ -59,77 +62,12 @@ from presence_actors.runtime.host import MachineHost
 
 __all__ = ["Gateways", "OurUsers"]
 
-_CHUNK_BYTES: Final = 65_536
-#: More than the devices of a run, which all connect at once.
-_BACKLOG: Final = 4_096
-
-
-class ClientRelay:
-    """Listens on loopback inside its `async with` block.
-
-    During a cut, neither end receives data or learns that the other has closed. Both arrive after
-    the heal, as TCP would deliver them.
-
-    Args:
-        gateway_url: The gateway to connect to.
-    """
-
-    def __init__(self, gateway_url: str) -> None:
-        #: The URL for devices. Set on entry.
-        self.url = ""
-        #: The connections that were open when a cut began, or were attempted during one.
-        self.hits = 0
-        self._gateway = urlsplit(gateway_url)
-        self._whole = asyncio.Event()
-        self._whole.set()
-        self._connections: set[asyncio.Task[None]] = set()
-
-    async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, backlog=_BACKLOG)
-        self.url = f"ws://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
-        return self
-
-    async def __aexit__(self, *_error: object) -> None:
-        self._server.close()
-        for connection in self._connections:
-            connection.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
-
-    def set_cut(self, *, is_cut: bool) -> None:
-        """Begin or end the cut."""
-        if not is_cut:
-            self._whole.set()
-        elif self._whole.is_set():
-            self._whole.clear()
-            self.hits += len(self._connections)
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.hits += not self._whole.is_set()
-        connection = asyncio.create_task(self._carry(reader, writer))
-        self._connections.add(connection)
-        connection.add_done_callback(self._connections.discard)
-        connection.add_done_callback(lambda _connection: writer.close())
-
-    async def _carry(
-        self, from_device: asyncio.StreamReader, to_device: asyncio.StreamWriter
-    ) -> None:
-        await self._whole.wait()
-        with contextlib.suppress(OSError):
-            address = self._gateway.hostname, self._gateway.port
-            from_gateway, to_gateway = await asyncio.open_connection(*address)
-            with contextlib.closing(to_gateway):
-                await asyncio.gather(
-                    self._copy(from_device, to_gateway), self._copy(from_gateway, to_device)
-                )
-
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            while chunk := await reader.read(_CHUNK_BYTES):
-                await self._whole.wait()
-                writer.write(chunk)
-                await writer.drain()
-        await self._whole.wait()
-        writer.close()
+#: A device that searches for a site gives each this long to accept its connection.
+_SEARCH_DIAL_SECONDS: Final = 1.0
+#: The close code of a connection that a session abandons.
+_GIVEN_UP: Final = 4000
+#: The only gateway that a session is told of.
+_BALANCER_URL: Final = "ws://balancer/ws"
 
 
 class _Jitter(Random):
@@ -142,6 +80,13 @@ class _Jitter(Random):
         return 0.0 if self.is_off else super().random()
 
 
+class _Dial(NamedTuple):
+    """Where a new connection goes."""
+
+    url: str
+    is_search: bool = False
+
+
 class Device:
     """One session, which connects at once. End it with `vanish`, also after a goodbye.
 
@@ -149,30 +94,38 @@ class Device:
     zone.
 
     Args:
-        url: The gateway to use until `move`.
+        lead: Chooses the gateway of each new connection.
         token: The user's token.
         knobs: The client's settings.
         seed: Decides the jitter of heartbeats and reconnects.
         on_broken: Receives an unexpected error of the session machine.
         on_event: Receives the events for the application, and each status frame. A frame that only
             adds or removes `as_of` changes what the session shows, and causes no event.
+        on_served: Is told when a gateway has accepted the session, and when the session loses it.
+        on_turned_away: Receives each `goaway`, and each connection that could not be opened.
     """
 
     def __init__(
         self,
-        url: str,
+        lead: Callable[[], _Dial],
         token: str,
         *,
         knobs: Knobs,
         seed: str,
         on_broken: Callable[[Exception], None],
         on_event: Callable[[Presence | StatusFrame], None] = lambda _event: None,
+        on_served: Callable[[bool], None] = lambda _is_served: None,
+        on_turned_away: Callable[[Goaway | ConnectFailed], None] = lambda _cause: None,
     ) -> None:
-        self._url = url
-        self._on_event = on_event
+        self._lead = lead
+        self._on_event, self._on_served, self._on_turned_away = on_event, on_served, on_turned_away
+        self._is_served = False
+        self._dial_timer: asyncio.TimerHandle | None = None
         self._jitter = _Jitter(seed)
         self._requests = count(1)
-        self.machine = SessionMachine([url], token, device="desktop", knobs=knobs, rng=self._jitter)
+        self.machine = SessionMachine(
+            [_BALANCER_URL], token, device="desktop", knobs=knobs, rng=self._jitter
+        )
         self._connector = Connector(self._receive)
         self._host: MachineHost[SessionEvent, SessionEffect] = MachineHost(
             self.machine,
@@ -187,21 +140,51 @@ class Device:
         """Submit a request, without waiting for its answer."""
         self._host.post(AppAsked(RequestId(next(self._requests)), message))
 
-    async def move(self, url: str) -> None:
-        """Abort the connection, and resume the session at another gateway without a wait."""
-        self._url, self._jitter.is_off = url, True
+    async def move(self) -> None:
+        """Abort the connection, and resume the session on a new one without a wait."""
+        self._jitter.is_off = True
+        self._give_up_dial()
         await self._connector.drop()
 
     async def vanish(self) -> None:
         """Abort the connection for good, without a goodbye."""
+        self._cancel_dial_timer()
         self._host.close()
         await self._connector.abandon()
 
+    def _dial(self) -> None:
+        self._jitter.is_off = False
+        self._cancel_dial_timer()
+        url, is_search = self._lead()
+        self._connector.open(url)
+        if is_search:
+            loop = asyncio.get_running_loop()
+            self._dial_timer = loop.call_later(_SEARCH_DIAL_SECONDS, self._give_up_dial)
+
+    def _cancel_dial_timer(self) -> None:
+        if self._dial_timer is not None:
+            self._dial_timer.cancel()
+
+    def _give_up_dial(self) -> None:
+        if self.machine.phase is Phase.CONNECTING:
+            self._connector.close(_GIVEN_UP, "")
+            self._host.post(ConnectFailed(self.machine.inspect().url, "the device gave up"))
+
+    def _report_service(self) -> None:
+        if self._is_served != (self.machine.phase is Phase.STANDING):
+            self._is_served = not self._is_served
+            self._on_served(self._is_served)
+
     def _receive(self, event: SessionEvent) -> None:
+        cause = event.message if isinstance(event, ServerSent) else event
+        # During a move, it would be about the site that the device has left.
+        if isinstance(cause, Goaway | ConnectFailed) and not self._jitter.is_off:
+            self._on_turned_away(cause)
         if isinstance(event, ConnectionOpened | ConnectFailed):
             # The machine ignores a connection to any gateway but the one that it has asked for.
             event = msgspec.structs.replace(event, url=self.machine.inspect().url)
         self._host.post(event)
+        self._report_service()
         if isinstance(event, ServerSent) and isinstance(event.message, StatusFrame):
             self._on_event(self.machine.status(event.message.user) or event.message)
         elif isinstance(event, ServerSent) and isinstance(event.message, Doubt | Statuses):
@@ -209,10 +192,10 @@ class Device:
                 self._on_event(status)
 
     def _carry_out(self, effect: SessionEffect) -> None:
+        self._report_service()
         match effect:
             case OpenConnection():
-                self._jitter.is_off = False
-                self._connector.open(self._url)
+                self._dial()
             case CloseConnection(code=code, reason=reason, fallback=fallback):
                 self._connector.close(code, reason, fallback=fallback)
             case Say(message=message):
@@ -236,18 +219,22 @@ class Gateways(Protocol):
 
 
 class OurUsers:
-    """A device for each user, and a watcher at each site."""
+    """The users' devices, and a watcher at each site."""
 
     version = ""
     may_start_wrong = False
-    reports_service = False
+    reports_service = True
 
     def __init__(self, knobs: Knobs, gateways: Gateways, stage: Stage) -> None:
         self._knobs, self._gateways, self._stage = knobs, gateways, stage
         self._schedule, self._recorder = stage.schedule, stage.recorder
-        #: The latest device of each user, and the watcher of each site.
-        self._devices: dict[int, Device] = {}
+        #: The latest session of each device, and of each site's watcher.
+        self._devices: dict[DeviceKey, Device] = {}
         self._watchers: dict[int, Device] = {}
+        self._routes: dict[DeviceKey, Route] = {}
+        self._outages = Outages()
+        self._has_met_fault = False
+        self._ending_watchers: list[asyncio.Task[None]] = []
         #: {(site with a client cut, URL of one of its gateways): the relay in front of it}.
         self._relays: dict[tuple[int, str], ClientRelay] = {}
 
@@ -258,11 +245,19 @@ class OurUsers:
             for site, url in self._gateways_behind_cuts():
                 self._relays[site, url] = await stack.enter_async_context(ClientRelay(url))
             stack.push_async_callback(self._disconnect)
-            self._watch()
+            for site in self._schedule.watched_sites:
+                self._watch(site)
             yield
 
     def set_faults(self, faults: Sequence[SiteFault]) -> None:
-        """Begin and end the cuts of devices."""
+        """Begin and end the cuts of devices, and the watchers of sites that are lost."""
+        self._has_met_fault = True
+        lost, returned = self._outages.update(faults)
+        for site in lost & self._watchers.keys():
+            self._recorder.close(self._stage.now_ms(), site)
+            self._ending_watchers.append(asyncio.create_task(self._watchers[site].vanish()))
+        for site in returned & self._watchers.keys():
+            self._watch(site)
         cut = {fault.site for fault in faults if fault.kind is SiteFaultKind.CLIENT_CUT}
         for (site, _), relay in self._relays.items():
             relay.set_cut(is_cut=site in cut)
@@ -273,31 +268,53 @@ class OurUsers:
 
     async def do(self, action: Action) -> None:
         """Carry out an action."""
-        user = action.user
+        key = action.key
         match action.verb:
             case Verb.SIGN_IN:
-                if user in self._devices:
-                    await self._devices[user].vanish()
-                self._sign_in(user, action.site)
+                if key in self._devices:
+                    await self._devices[key].vanish()
+                self._sign_in(key, action.site)
             case Verb.SIGN_OFF:
-                self._devices[user].ask(Bye())
+                self._devices[key].ask(Bye())
             case Verb.CRASH:
-                await self._devices[user].vanish()
+                await self._devices[key].vanish()
             case Verb.SET:
-                self._devices[user].ask(Set(status=action.status.name.lower()))
+                self._devices[key].ask(Set(status=action.status.name.lower()))
             case Verb.MOVE:
-                await self._devices[user].move(self._url(user, action.site))
+                self._routes[key].move(action.site)
+                await self._devices[key].move()
             case never:
                 assert_never(never)
 
-    def _sign_in(self, user: int, site: int) -> None:
-        self._devices[user] = Device(
-            self._url(user, site),
+    def _sign_in(self, key: DeviceKey, site: int) -> None:
+        user, device = key
+        route = self._routes[key] = Route(self._schedule, site)
+        self._devices[key] = Device(
+            partial(self._lead, user, route),
             self._gateways.token(user_name(user)),
             knobs=self._knobs,
-            seed=f"{self._schedule.seed}/{user_name(user)}",
+            seed=f"{self._schedule.seed}/{user_name(user)}" + "/second" * device,
             on_broken=self._stage.fail,
+            on_served=partial(self._on_served, key),
+            on_turned_away=partial(self._on_turned_away, route),
         )
+
+    def _lead(self, user: int, route: Route) -> _Dial:
+        before, site = route.site, route.dial()
+        return _Dial(self._url(user, site), is_search=site != before)
+
+    def _on_served(self, key: DeviceKey, is_served: bool) -> None:  # noqa: FBT001  # a callback
+        self._recorder.note_served(self._stage.now_ms(), key, is_served=is_served)
+
+    def _on_turned_away(self, route: Route, cause: Goaway | ConnectFailed) -> None:
+        """A running site refuses if its gateway has lapsed, or its node is on another machine.
+
+        The schedule decides when a device leaves a stopped site. And before the first fault, a
+        refusal only slows the rush of the initial devices.
+        """
+        is_refusal = self._has_met_fault and route.site not in self._outages.stopped
+        if is_refusal or isinstance(cause, Goaway):
+            route.note_sent_away()
 
     def _url(self, user: int, site: int) -> str:
         url = self._gateways.url(site, user)
@@ -327,19 +344,19 @@ class OurUsers:
             for user in range(len(self._schedule.initial))
         }
 
-    def _watch(self) -> None:
-        for site in self._schedule.watched_sites:
-            watcher = self._watchers[site] = Device(
-                self._gateways.url(site),
-                self._gateways.token(watcher_name(site)),
-                knobs=self._knobs,
-                seed=f"{self._schedule.seed}/{watcher_name(site)}",
-                on_broken=self._stage.fail,
-                on_event=partial(self._on_watcher_event, site),
-            )
-            for users in in_parts(self._recorder.users):
-                watcher.ask(Sub(users=users))
+    def _watch(self, site: int) -> None:
+        watcher = self._watchers[site] = Device(
+            partial(_Dial, self._gateways.url(site)),
+            self._gateways.token(watcher_name(site)),
+            knobs=self._knobs,
+            seed=f"{self._schedule.seed}/{watcher_name(site)}",
+            on_broken=self._stage.fail,
+            on_event=partial(self._on_watcher_event, site),
+        )
+        for users in in_parts(self._recorder.users):
+            watcher.ask(Sub(users=users))
+        self._recorder.open(site)
 
     async def _disconnect(self) -> None:
         devices = [*self._watchers.values(), *self._devices.values()]
-        await asyncio.gather(*(device.vanish() for device in devices))
+        await asyncio.gather(*self._ending_watchers, *(device.vanish() for device in devices))

@@ -14,15 +14,17 @@ from pathlib import Path
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.lab.experiments.definition import Experiment
+from presence_actors.lab.experiments.definition import Experiment, Target
+from presence_actors.lab.experiments.real.boot import why_unbootable
+from presence_actors.lab.experiments.real.deployment import Deployment
 from presence_actors.lab.experiments.real.devices import Gateways
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
-from presence_actors.lab.experiments.real.one_zone import OneZone
 from presence_actors.lab.experiments.real.packet_relay import Impairment, PacketRelay
 from presence_actors.lab.experiments.real.player import Testbed
 from presence_actors.lab.experiments.real.zones import Place, running_zones
 from presence_actors.lab.experiments.schedule import (
     Form,
+    Layout,
     Progress,
     Schedule,
     SiteFault,
@@ -34,7 +36,11 @@ from presence_actors.lab.experiments.topologies import faults_of, layout_of
 __all__ = ["Hosts", "machines_for", "running", "why_left_out"]
 
 
-_MACHINES_MAX: Final = 3
+#: The forms in which a site of ours is a machine with one node.
+_DEPLOYED: Final = (Form.MACHINES, Form.NODES)
+#: What two cores can carry of ours: in those forms, and if each site is a zone.
+_MACHINES_MAX: Final = 6
+_ZONES_MAX: Final = 3
 _PORT: Final = 4000
 _LINK_PORT: Final = 4050
 
@@ -48,21 +54,34 @@ shift_wall({ahead_ms})
 
 def why_left_out(experiment: Experiment) -> str | None:
     """Return why this host cannot run an experiment on machines, with the remedy, or None."""
-    layout = layout_of(experiment)
-    if experiment.systems or layout.form is Form.MACHINES:
-        if experiment.skew_ms:
-            return "machines share their clock; leave out --skew"
-        has_client_cut = any(one.kind is SiteFaultKind.CLIENT_CUT for one in faults_of(experiment))
-        if experiment.systems and (has_client_cut or layout.form in (Form.NODES, Form.GATEWAYS)):
-            return "an adapter has only servers on machines; leave out --system"
-        return why_unavailable(as_any_user=True)
-    if layout.form is not Form.ZONES:
-        return "needs one zone across the sites, and each machine is a zone; use --on ray"
-    if layout.sites > _MACHINES_MAX:
-        return f"needs {layout.sites} machines, and the limit is {_MACHINES_MAX}; use --on ray"
-    if (reason := why_unavailable(as_any_user=True)) is not None:
-        return f"{reason}; or use --on ray"
-    return None
+    layout, faults = layout_of(experiment), faults_of(experiment)
+    kinds = {fault.kind for fault in faults}
+    if experiment.skew_ms and (experiment.systems or layout.form in _DEPLOYED):
+        return "machines share their clock; leave out --skew"
+    needs_more = kinds & {SiteFaultKind.CLIENT_CUT, SiteFaultKind.GATEWAY_CUT}
+    if experiment.systems and (needs_more or layout.form is Form.NODES):
+        return "an adapter has only servers on machines; leave out --system"
+    has_ours = experiment.ours and experiment.on is Target.HOSTS
+    if has_ours and (reason := _why_not_ours(layout, faults)):
+        return reason
+    reason = why_unavailable(as_any_user=True)
+    if reason is None or experiment.systems:
+        return reason
+    return f"{reason}; or use --on {_other_target(faults)}"
+
+
+def _why_not_ours(layout: Layout, faults: Sequence[SiteFault]) -> str | None:
+    remedy = f"use --on {_other_target(faults)}"
+    if any(fault.kind is SiteFaultKind.GATEWAY_CUT for fault in faults):
+        return f"cuts a gateway from a worker on its own machine; {remedy}"
+    limit = _MACHINES_MAX if layout.form in _DEPLOYED else _ZONES_MAX
+    if layout.sites > limit:
+        return f"needs {layout.sites} machines, and the limit is {limit}; {remedy}"
+    return why_unbootable(layout, faults) if layout.form in _DEPLOYED else None
+
+
+def _other_target(faults: Sequence[SiteFault]) -> Target:
+    return Target.SIM if any(fault.kind.stops_site for fault in faults) else Target.RAY
 
 
 @contextlib.contextmanager
@@ -83,10 +102,12 @@ def running(
     # Otherwise the first zone would start this helper process, and its namespace would outlive it.
     resource_tracker.ensure_running()
     with machines_for(schedule, folder) as hosts:
-        if schedule.layout.form is Form.MACHINES:
-            zone = OneZone(schedule, knobs, hosts.machines, progress)
+        if schedule.layout.form in _DEPLOYED:
+            deployment = Deployment(schedule, hosts.machines, hosts)
+            deployment.start(knobs, progress)
             with hosts.devices.entered():
-                yield hosts, zone
+                yield deployment, deployment
+            deployment.require_no_failed_restart()
             return
         places = [
             Place(
