@@ -2,12 +2,14 @@
 // Redis with TTLs: each record is a key, which its server refreshes at a third of its TTL.
 // Servers read a key when Redis announces its change or its expiry. After a lost connection, they
 // write all their keys at once, and read all others.
+import { setTimeout as sleep } from "node:timers/promises"
 import { run, ttlOption } from "./lib/adapter.mjs"
 import { keyOf } from "./lib/records.mjs"
 import { connectRedis, redisVersion, startRedis } from "./lib/redis.mjs"
 import { serveUnguarded } from "./lib/unguarded.mjs"
 
 const EVENTS = ["__keyevent@0__:set", "__keyevent@0__:expired"]
+const REFILL_MS = 3_000
 
 run(ttlOption(30), async (server, { ttl }) => {
   // With the usual effort, Redis would announce an expiry seconds late.
@@ -35,6 +37,9 @@ run(ttlOption(30), async (server, { ttl }) => {
 
   async function restore() {
     await refresh(write)
+    // A Redis that has just started is empty, until the other servers have reconnected too.
+    const [, uptimeS] = (await redis.info("server")).match(/uptime_in_seconds:(\d+)/)
+    await sleep(Math.max(0, REFILL_MS - uptimeS * 1_000))
     await subscriber.subscribe(...EVENTS)
     copy.clear()
     for (const key of await redis.keys("*")) outdated.add(key)

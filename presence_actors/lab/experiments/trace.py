@@ -2,6 +2,14 @@
 
 `trace_table` finds the rows and columns, and `trace_times` reads the times. `workload` turns the
 excerpt into a schedule.
+
+* All of a trace is held in memory, so it may have 250,000 lines and 32 MB.
+* A user's sessions that overlap or touch are merged, with the site of the first and the ending of
+  the last. Those without a length are left out. Nobody moves or sets a status.
+* Up to 1,000 users are watched, first those who come or go. Further ones who stay throughout are
+  loaded in bulk.
+* The names of sites are sorted and dealt in turn; `a` to `i` choose one directly.
+* Dates without a zone count as written, and cannot be mixed with dates that have one.
 """
 
 from __future__ import annotations

@@ -26,20 +26,20 @@ def reports(tmp_path_factory):
     require(why_unavailable(as_any_user=True))
     require_programs("npm")
     out = tmp_path_factory.mktemp("rivals")
-    command = ["make", "rivals", "CUTS=45s", "LOSS=75s", f"OUT={out}", "ARGS=--repeat=1"]
+    command = ["make", "rivals", "ROWS=cut lost-machine", f"OUT={out}", "ARGS=--repeat=1"]
     subprocess.run(command, cwd=ROOT, check=True)
     assert (out / "trade-off.png").exists()
-    return read_report(out / "halves-45s"), read_report(out / "power-off-75s")
+    return read_report(out / "cut"), read_report(out / "lost-machine")
 
 
 def medians(report, key):
     return {one.label: one.median(key) for one in report.outcomes}
 
 
-def test_a_cut_that_outlasts_a_timeout_causes_wrong_actions_but_none_of_ours(reports):
+def test_a_cut_that_outlasts_a_timeout_causes_wrong_actions_unless_it_is_guarded(reports):
     wrong = medians(reports[0], "wrong_actions")
-    assert wrong["ours"] == 0
-    assert min(wrong[label] for label in ("redis", "etcd", "socketio")) > 20
+    assert wrong["ours"] == wrong["ours-quick"] == wrong["fence-20s"] == 0
+    assert min(wrong["timeout-30s"], wrong["timeout-75s"]) > 20
 
 
 def test_each_rival_is_right_until_the_fault(reports):
@@ -52,8 +52,8 @@ def test_each_rival_is_right_until_the_fault(reports):
 
 def test_users_who_vanish_with_a_machine_are_reported_and_those_who_move_are_not(reports):
     wrong, slowest = (medians(reports[1], key) for key in ("wrong_actions", "longest_leave_s"))
-    assert wrong["ours"] == wrong["redis"] == wrong["etcd"] == 0
-    assert 15 < slowest["redis"] < 35
+    assert wrong["ours"] == wrong["timeout-30s"] == wrong["fence-20s"] == 0
+    assert 15 < slowest["timeout-30s"] < 35
     assert 75 < slowest["ours"] < 110
 
 
@@ -62,7 +62,7 @@ def test_the_model_ttl_predicts_real_redis(reports):
     (trial,) = trials_of(replace(cut.experiment, strategies=("ttl",), ttl_ms=(30_000,)))
     model = run_trial(trial).run.measures
     for key in ("wrong_actions", "false_offlines", "right_share", "doubt_share", "leave_s"):
-        assert model[key] == pytest.approx(medians(cut, key)["redis"], rel=0.2), key
+        assert model[key] == pytest.approx(medians(cut, key)["timeout-30s"], rel=0.2), key
 
 
 # Each rival in two zones of three machines, with second devices.

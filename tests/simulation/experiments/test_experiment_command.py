@@ -115,6 +115,9 @@ def test_a_sweep_gives_one_table_and_its_histories_can_be_judged_again(tmp_path,
     same, lenient = (read_report(tmp_path / name).outcomes[0] for name in ("same", "lenient"))
     assert same == long != lenient
 
+    run_here("experiment", "flap.toml", "--out", "flap", "--no-plots", "--no-histories")
+    assert "is missing" in run_here("experiment", "judge", "flap/9s").stderr
+
 
 @pytest.mark.parametrize(
     ("text", "message"),

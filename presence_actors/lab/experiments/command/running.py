@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shlex
 import signal
 import sys
 import tempfile
@@ -20,6 +21,7 @@ import typer
 from msgspec.structs import replace
 
 from presence_actors.cli.output import say, warn
+from presence_actors.cli.quantities import span_text
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.bench.meters import commit_of, cores
 from presence_actors.lab.experiments.command import printing
@@ -30,7 +32,11 @@ from presence_actors.lab.experiments.own_strategy import OwnStrategy, own_strate
 from presence_actors.lab.experiments.own_system import OwnSystem, own_systems
 from presence_actors.lab.experiments.report import pages, sweep_page
 from presence_actors.lab.experiments.report.files import read_report
-from presence_actors.lab.experiments.report.histories import read_recording, write_recording
+from presence_actors.lab.experiments.report.histories import (
+    read_recording,
+    remove_recording,
+    write_recording,
+)
 from presence_actors.lab.experiments.report.wording import code_of
 from presence_actors.lab.experiments.results import (
     REPORT_VERSION,
@@ -128,7 +134,7 @@ def run_sweep(swept: Swept, experiments: dict[str, Experiment], name: str, outpu
     for one in experiments.values():
         _prepare_machines(one)
     with _folder(output.folder, name) as folder:
-        folders = {folder / text.replace("/", "-per-"): one for text, one in prepared.items()}
+        folders = {folder / sweep_page.folder_name(text): one for text, one in prepared.items()}
         # The plots of each value would take longer than most sweeps.
         every = [report for report, _ in _run(folders, output._replace(plots=False))]
         reports = {text: one for text, one in zip(prepared, every, strict=True) if one.outcomes}
@@ -154,7 +160,16 @@ def judge(path: Path, rules: dict[str, int], output: Output) -> None:
         )
         for one in report.outcomes
     ]
-    report = replace(report, version=REPORT_VERSION, experiment=experiment, outcomes=outcomes)
+    flags = (f"--{key[:-3].replace('_', '-')}={span_text(ms)}" for key, ms in rules.items())
+    again = shlex.join(["presence", "experiment", "judge", str(path), *flags])
+    provenance = replace(report.provenance, command=f"{report.provenance.command}; {again}")
+    report = replace(
+        report,
+        version=REPORT_VERSION,
+        experiment=experiment,
+        provenance=provenance,
+        outcomes=outcomes,
+    )
     with _folder(
         output.folder, f"{source.resolve().name.removeprefix('report-')}-judged"
     ) as folder:
@@ -270,6 +285,8 @@ def _run(
             for one in islice(finished, len(trials[folder])):
                 if one.recording and output.histories:
                     write_recording(one.recording, one.trial.contender.label, folder)
+                else:  # That of an earlier run would be taken for this one.
+                    remove_recording(folder, one.trial.contender.label, one.trial.seed)
                 done.append(one._replace(recording=None))
             command, hashes = command_line(experiment), files.hashes(experiment)
             provenance = Provenance(release=release, commit=commit, command=command, files=hashes)

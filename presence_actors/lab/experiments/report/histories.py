@@ -21,7 +21,7 @@ from presence_actors.lab.experiments.results import Recording
 from presence_actors.lab.experiments.schedule import History, Schedule, Status, site_name, user_name
 from presence_actors.runtime.operator_files import read_at_most
 
-__all__ = ["read_recording", "write_recording"]
+__all__ = ["read_recording", "remove_recording", "write_recording"]
 
 _COLUMNS: Final = ("system", "seed", "at_s", "event", "site", "user", "device", "status", "why")
 
@@ -59,6 +59,12 @@ def write_recording(recording: Recording, label: str, folder: Path) -> None:
     # The sort is stable, so a cause precedes an effect of the same millisecond.
     rows = ((label, seed, *one.cells()) for one in sorted(events, key=lambda one: one.at_ms))
     write_file(_path(folder, label, seed, "csv"), encode_csv(_COLUMNS, rows))
+
+
+def remove_recording(folder: Path, label: str, seed: int) -> None:
+    """Remove what `write_recording` has saved, if anything."""
+    for suffix in ("json", "csv"):
+        _path(folder, label, seed, suffix).unlink(missing_ok=True)
 
 
 def read_recording(folder: Path, label: str, seed: int) -> Recording:

@@ -134,8 +134,7 @@ def test_the_trace_of_a_file_is_beside_that_file(tmp_path):
 
 
 def test_the_examples_are_experiments():
-    paths = list((ROOT / "examples").glob("*/*.toml"))
-    paths = [one for one in paths if one.parent.name in ("experiments", "rivals")]
+    paths = list((ROOT / "examples/experiments").glob("*.toml"))
     assert len(paths) >= 3
     for fields in map(read_file, paths):
         sweep = sweep_of(fields)
