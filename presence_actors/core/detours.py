@@ -75,7 +75,9 @@ class Detours:
             peer.node, peer.newest = frame.sender, LONG_AGO
         peer.seen_at = now
         if frame.messages and isinstance(probe := frame.messages[0], Detour):
-            late_ms = peer.newest - probe.sent if probe.sender == frame.sender else late_ms
+            # What we are only to carry on says nothing of this link.
+            is_probe = (probe.sender, probe.to) == (frame.sender, self._name)
+            late_ms = peer.newest - probe.sent if is_probe else late_ms
         if late_ms < self._knobs.peer_silence_ms:
             peer.heard_at = now
 
@@ -144,7 +146,9 @@ class Detours:
         if now - peer.carried_at >= self._knobs.peer_silence_ms:
             # The seats of one number share a machine. Each pair begins with another worker.
             ends = [one.replace("/g", "/w") for one in (self._name, name)]
-            thirds = [one for one in self._workers if one not in ends and self._is_heard(one, now)]
+            # Workers without a common shard are silent to each other, but hear all gateways.
+            heard = {one.replace("/g", "/w") for one in self.peers if self._is_heard(one, now)}
+            thirds = [one for one in self._workers if one not in ends and one in heard]
             later = [one for one in thirds if one > (peer.carrier or ends[0])]
             peer.carrier = next(iter(later or thirds), None)
         if peer.carrier is None:

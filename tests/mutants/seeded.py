@@ -1287,6 +1287,22 @@ MUTANTS: Final = (
         "goes_round_once",
     ),
     Mutant(
+        "go round only through a worker that is heard itself",
+        "presence_actors/core/detours.py",
+        'heard = {one.replace("/g", "/w") for one in self.peers',
+        "heard = {one for one in self.peers",
+        "tests/unit/core/test_detours.py",
+        "without_a_common_shard",
+    ),
+    Mutant(
+        "take a question for another seat for a probe",
+        "presence_actors/core/detours.py",
+        "(probe.sender, probe.to) == (frame.sender, self._name)",
+        "probe.sender == frame.sender",
+        "tests/unit/core/test_detours.py",
+        "for_another_seat",
+    ),
+    Mutant(
         "vouch for a sick machine",
         _ATTENDANCE,
         "can_lapse and self._is_sick(gateway, now):",

@@ -1,0 +1,42 @@
+"""The worker w2 of four nodes, whose link from g0 is late."""
+
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.detours import Detours
+from presence_actors.core.effects import Send
+from presence_actors.core.events import ClusterChanged, MessagesReceived
+from presence_actors.core.ids import mint_node_id
+from presence_actors.core.messages import Detour, Worker
+
+ANSWER = Send("a/g0", ["an answer"])
+
+
+def node(name):
+    return mint_node_id(name, start_wall_ms=1, random_64=0)
+
+
+@pytest.fixture
+def detours():
+    detours = Detours(node("a/w2"), Knobs())
+    workers = [Worker(f"a/w{number}", "") for number in range(4)]
+    detours.note_cluster(ClusterChanged(workers, {f"a/g{number}": "" for number in range(4)}))
+    detours.note_frame(MessagesReceived(node("a/g0"), []), 0, 10_000)
+    return detours
+
+
+def carriers(detours, now):
+    return [one.to for one in detours.route([ANSWER], now) if one != ANSWER]
+
+
+def test_a_worker_without_a_common_shard_carries_if_its_gateway_is_heard(detours):
+    assert carriers(detours, 12_000) == []
+    detours.note_frame(MessagesReceived(node("a/g3"), []), 0, 12_000)
+    assert carriers(detours, 12_000) == ["a/w3"]
+
+
+def test_a_late_question_for_another_seat_is_no_sign_that_the_link_is_back(detours):
+    question = Detour(node("a/g0"), "a/w1", 9_500)
+    detours.note_frame(MessagesReceived(node("a/g0"), [question]), 2_500, 12_000)
+    detours.note_frame(MessagesReceived(node("a/w3"), []), 0, 12_000)
+    assert carriers(detours, 12_000) == ["a/w3"]
