@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from presence_actors.lab.experiments.report import pages
-from presence_actors.lab.experiments.report.files import encode_report
+from presence_actors.lab.experiments.report.files import encode_report, read_report
 from tests.command_line import run_here
 from tests.long_runs import variants
 from tests.project_files import ROOT, text_of
@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 def write_json(report, folder, _timings, **_):
+    folder.mkdir(exist_ok=True)
     (folder / "report.json").write_bytes(encode_report(report))
 
 
@@ -31,25 +32,47 @@ def table_in(text, border):
     return list(joined.values())
 
 
-@pytest.mark.parametrize(
-    "step",
-    variants("Cut two sites apart", "Ask your own question", "Your own strategy", "Your own trace"),
-)
-def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
+@pytest.fixture
+def play(tmp_path, monkeypatch):
+    """Return a function that runs the command of a section, and returns both and its output."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     # Other tests cover the plots, which would take most of the time.
     monkeypatch.setattr(pages, "write_report", write_json)
-    monkeypatch.setattr(pages, "write_comparison", lambda *_arguments: None)
-    page = text_of(ROOT / "docs/experiments.md")
-    section = page.partition(f"\n## {step}\n")[2].partition("\n##")[0]
-    for name, text in re.findall(
-        r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL
-    ):
-        (tmp_path / name).write_text(text)
-    for command in re.findall(r"^\$ presence (.*)$", section, re.MULTILINE):
-        done = run_here(*command.split(), *([] if "compare" in command else ["--jobs", "1"]))
+
+    def run(step):
+        page = text_of(ROOT / "docs/experiments.md")
+        section = page.partition(f"\n## {step}\n")[2].partition("\n##")[0]
+        files = re.findall(r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL)
+        for name, text in files:
+            (tmp_path / name).write_text(text)
+        (command,) = re.findall(r"^\$ presence (.*)$", section, re.MULTILINE)
+        done = run_here(*command.split(), "--jobs", "1")
         assert done.returncode == 0, done.stderr
-    measures = done.stdout.partition("False offlines (invented")[0]
+        return section, done.stdout
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "step",
+    variants("Cut two sites apart", "Your own strategy", "Your own trace"),
+)
+def test_a_step_prints_what_the_tutorial_shows(step, play):
+    section, printed = play(step)
+    measures = printed.partition("False offlines (invented")[0]
     shown, printed = table_in(section, r"\|"), table_in(measures, "[│┃]")
     assert [{key: row[key] for key in shown[0]} for row in printed] == shown
+
+
+@pytest.mark.long
+def test_the_models_survive_a_flapping_link_for_the_grace_period_and_ours_always(play, tmp_path):
+    play("Ask your own question")
+    wrong = {
+        value: {one.label for one in report.outcomes if one.median("wrong_actions")}
+        for value in ("5s", "15s", "25s", "45s")
+        if (report := read_report(tmp_path / "flap" / value))
+    }
+    models = {"gossip", "ttl 10s", "ttl 30s", "ttl 90s"}
+    assert wrong == {"5s": set(), "15s": {"ttl 10s"}, "25s": models, "45s": models}
+    assert (tmp_path / "flap/sweep.png").exists()
