@@ -207,6 +207,9 @@ class GivenOptions:
         kept = {key: value for key, value in present.items() if key not in dropped}
         if KNOB + "unreachable_ms_max" in {*self.values, *dropped} and _has_derived_lease(running):
             kept.pop(KNOB + "lease_ms", None)
+        is_usual = running.config.knobs.unreachable_ms_max == Knobs().unreachable_ms_max
+        if KNOB + "lease_ms" in dropped and is_usual:  # Otherwise the lease would follow it.
+            kept.pop(KNOB + "unreachable_ms_max", None)
         return self._applied(kept, base)
 
     @contextlib.contextmanager

@@ -270,6 +270,9 @@ def test_the_lease_follows_the_limit_of_doubt_unless_it_has_a_value_of_its_own()
         ({"unset": ["unreachable_ms_max"]}, 20_000),
         ({"knob": ["lease=30s"]}, 30_000),
         ({"knob": ["unreachable_ms_max=300000"]}, 30_000),
+        ({"unset": ["lease"]}, 300_000),
+        ({"unset": ["unreachable_ms_max"], "knob": ["lease=30s"]}, 30_000),
+        ({"unset": ["lease"]}, 20_000),
     ):
         running = given_options(**change).applied_to(running)
         assert running.config.knobs.lease_ms == lease_ms
