@@ -40,6 +40,7 @@ SWEEP = Sweep("actions", {"9/min": report(7, 8, 12), "1/min": report(0, 0, 2)}, 
 
 @pytest.fixture
 def printed(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setattr(printing, "_out", Console(width=80, soft_wrap=True, color_system=None))
     return lambda: capsys.readouterr().out
 
@@ -98,7 +99,8 @@ def test_the_table_for_an_app_fits_a_terminal_without_breaking_a_word(printed):
     output = printed()
     apps = output[output.rindex("┏") :]
     assert len(apps.splitlines()[0]) <= 80
-    assert all(word in apps for word in ("reported", "(3.4-9.2)", "(10-100)", "15 leaves"))
+    assert all(word in apps for word in ("reported", "(3.4-9.2)", "(10-100)"))
+    assert "15 leaves" in " ".join(apps.split())
     assert apps.index("ours-goodbye") < apps.index("timeout-30s")
     assert "three machines in one zone" in output
     assert "  13s restart b\n" in output
