@@ -90,7 +90,7 @@ def test_a_broken_adapter_gets_an_error_and_no_history(script, monkeypatch, erro
 def short(*faults, **more):
     times = {"duration_ms": 1_000, "fresh_ms": 1_000, "cool_down_ms": 2_000}
     return Experiment(
-        topology="custom", faults=faults, users=1, strategies=("ttl",), **times | more
+        topology="custom", faults=faults, users=1, strategies=("ours",), **times | more
     )
 
 
