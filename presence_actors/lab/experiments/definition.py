@@ -128,7 +128,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
     moves: float = 0.2
     crashes: float = 0.1
     #: The share of users with a second device, which acts independently of the first.
-    second_devices: float = 0
+    second_devices: float = 0.0
     #: The least and the most time that a device takes to notice that its site has stopped.
     notice_ms: tuple[int, int] = (1_000, 5_000)
     #: Whether a device stays at a site that refuses it or has stopped.

@@ -109,11 +109,11 @@ def test_a_sweep_gives_one_table_and_its_histories_can_be_judged_again(tmp_path,
     assert short.median("wrong_actions") == 0 < long.median("wrong_actions")
     assert (tmp_path / "flap/sweep.csv").exists()
 
-    for name, rules in (("same", []), ("lenient", ["--fresh", "12s"])):
+    for name, rules in (("same", []), ("strict", ["--fresh", "1s"])):
         done = run_here("experiment", "judge", "flap/9s", "--out", name, "--no-plots", *rules)
         assert done.returncode == 0, done.stderr
-    same, lenient = (read_report(tmp_path / name).outcomes[0] for name in ("same", "lenient"))
-    assert same == long != lenient
+    same, strict = (read_report(tmp_path / name).outcomes[0] for name in ("same", "strict"))
+    assert same == long != strict
 
     run_here("experiment", "flap.toml", "--out", "flap", "--no-plots", "--no-histories")
     assert "is missing" in run_here("experiment", "judge", "flap/9s").stderr
