@@ -4,7 +4,8 @@ The epoch of an entry decides which holder owns its key. It is (resume, move), c
 order. `resume` counts the client's attempts to resume its session, so two holders never share it.
 The holder raises `move`: the upper 24 bits are the number of the attachment under which it writes,
 and the lower 8 count refutations. A row alone therefore shows a replica whether the gateway has
-since attached elsewhere.
+since attached elsewhere. Without that, a late announcement would end the gateway's newer entries,
+or the replica would have to ask other nodes and wait.
 
 The epoch of an intent's row has two parts, which merges between replicas compare in this order:
 

@@ -3,6 +3,9 @@
 Replicas exchange keys as keyed hashes, so all workers of all zones must hash with one secret at all
 times. A cluster starts with a single value for both purposes. From its first change on, the secret
 is a text with one ``hash=`` line, which keeps that value, and one or two ``link=`` lines.
+
+All parts are in one file, since a zone that was started without a second file would lack the
+hashing secret. That secret opens no link, but can be replaced only by stopping all zones.
 """
 
 import hashlib

@@ -1,4 +1,8 @@
-"""Gathers the inspections of all seats of a zone over the peer links, and compares their clocks."""
+"""Gathers the inspections of all seats of a zone over the peer links, and compares their clocks.
+
+Gateways do this and not the supervisor, which can be reached only through Ray: `presence status`
+must also answer when Ray is the trouble.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final

@@ -5,6 +5,10 @@ tell a user who hides from one who leaves. A job may wake a later one for the sa
 
 A job gets a slice of `WORK_PER_TICK`, but at most half of what is left of the budget, so none
 starves. It subtracts what it does from `Scheduler.work`, and wakes its timer if it has more to do.
+
+The budget exists because a gateway that visits all its topics at once looks silent, loses a link,
+and must then visit them all again. It counts work, since the simulator could not repeat a budget in
+milliseconds.
 """
 
 from __future__ import annotations

@@ -15,6 +15,11 @@ so gets an id of its own, which peers take for a new incarnation (A3).
 
 After a stall of `horizon_ms`, the peers may have dropped the tombstones of entries that a replica
 still has. So the replicas start afresh in the same way, with only their records.
+
+Each shard has a log and a vector of its own, so that it can be moved, saved and repaired alone. The
+price is a small delta for each shard of a batch, and an idle cost that grows with the shards. One
+replica for all shards with the same workers would save little CPU, and change the files and
+cursors.
 """
 
 from __future__ import annotations

@@ -18,6 +18,9 @@ Other sessions are compared across two clocks, so one that began
 within `drift_ms_max` of the command may or may not match.
 
 Like any tombstone, the request is dropped after the horizon.
+
+A message to the holder would need a reliable store of its own to wait out a partition, and a
+durable record would never go away.
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@ must give the same result in every process, zone and release. The built-in ``has
 
 Hashing gives some workers twice their share, so the supervisor evens it out (`dealt`), and hands
 out the result as a table. The table also depends only on the names, hosts and racks. A cluster
-that restarts therefore finds each shard in the file of the worker that it is placed on.
+that restarts therefore finds each shard in the file of the worker that it is placed on. A table
+that started from the previous one would move fewer shards, but would have to be stored.
 
 Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
 another host. Only the supervisor changes the layout, by `next_layout`.

@@ -14,6 +14,9 @@ sends nothing. An urgent segment releases both ends, so large updates keep their
 
 Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
 could drop all of them, while beats with another period keep the link looking healthy.
+
+With a stream for each shard, nearly every change would have its own number, acknowledgement and
+timer. Gossip uses no such stream, which would retransmit rows that are already out of date.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ connections had to wait, and cuts the pace. Every other step raises it.
 
 A client that cannot be admitted within its patience is refused, and gets its own retry slot.
 Otherwise the retries would form the next storm.
+
+A refused stock client would retry at once, so its handshake is delayed instead. Each client that is
+turned away is reported to the machine, which decides how long sessions are kept for it.
 """
 
 from __future__ import annotations

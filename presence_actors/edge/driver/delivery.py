@@ -2,6 +2,9 @@
 
 `Delivery` encodes a message and buffers the frame in each connection. `WriteQueue` then flushes
 these connections, and `SlowReaderDetector` watches those whose data stays unsent.
+
+All recipients with one protocol get the same bytes. Frames are not compressed, since that would
+make them differ for each connection.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ describes the layout: a tick that sends a few frames would spend more in numpy t
 Nothing is in flight between two calls. Every send is non-blocking, so the kernel has copied the
 bytes or refused the send before `io_uring_enter` returns. The caller sends the usual way whatever a
 full socket did not accept.
+
+The kernel is reached through `ctypes`, since a C extension would need a wheel for each platform.
+Reads cannot use the ring, because uvloop owns the input.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Accepts the connections of a gateway's port, and hands each to picows or aiohttp."""
+"""Accepts the connections of a gateway's port, and hands each to picows or aiohttp.
+
+aiohttp needs a task, streams and timers for each connection, which adds up over many idle clients.
+picows is cheaper, but serves no general HTTP.
+"""
 
 from __future__ import annotations
 

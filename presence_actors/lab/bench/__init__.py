@@ -3,4 +3,8 @@
 Start with `day.py` for the day, and with `rooms.py` for busy rooms; `comparison.py` runs both. To
 add a system to the rooms, describe it in `systems.py`, and give it a dialect in `raw/change_load/`.
 The tests are in `tests/unit/lab/bench` and `tests/integration/bench`.
+
+A system could look cheap by losing changes. So one generator drives every system, and compares its
+clients' state with what the schedule should have produced. Counting frames would prove nothing,
+since systems batch differently.
 """

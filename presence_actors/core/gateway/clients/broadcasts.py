@@ -15,6 +15,10 @@ gateway watches the room at the replica, and from then on receives broadcasts fr
 A broadcast is *named* only if the sender's gateway knows that its user is visible. Otherwise that
 of a native client is dropped, and that of a stock client or an HTTP request has no name. Listeners'
 gateways drop the named broadcasts of invisible users too, because they may have the intent first.
+
+In the reliable stream, presence would wait behind broadcasts. They cannot use the bridges between
+zones either, since the other replicas do not know which remote one is alive. So each crosses to
+another zone once for every replica there.
 """
 
 from __future__ import annotations

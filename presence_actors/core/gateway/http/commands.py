@@ -19,6 +19,9 @@ topics, and is refused without them.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
   post to another gateway resumes the session there, with a resume number from the wall clock, and
   the previous holder drops it silently. A kicked session cannot start again under the same id.
+
+A repeat is not compared with stamps, although every row has one. A replica stamps a write when it
+arrives, and again when it moves, so an earlier act could look later and silently cancel a block.
 """
 
 from __future__ import annotations

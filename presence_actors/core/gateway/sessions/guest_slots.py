@@ -16,6 +16,10 @@ Three rules keep this correct without coordination between gateways:
 * Two guests that take a slot in the same quarter of a second have equal resume numbers. The gateway
   with the lower name then moves its guest, and the other gateway refutes. Otherwise both could
   refute forever, or both could give up the slot.
+
+Waiting to see whether a slot's holder lives would hide a second tab for seconds. Closing the
+superseded connection would make two tabs displace each other forever. The price is that tabs may
+swap metas, and that one extra device may show for a grace period.
 """
 
 from __future__ import annotations

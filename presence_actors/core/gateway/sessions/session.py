@@ -1,4 +1,8 @@
-"""The session of one device: its states, entries and deadlines."""
+"""The session of one device: its states, entries and deadlines.
+
+Ids begin with their start time, so that a gateway at which a client resumes can tell `since`
+without having received the session's rows. A client can thereby backdate its own `since`.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,8 @@ again, so nothing is buffered for retransmission.
 
 A large range is sent in parts, one at a time. Only the last part, which reaches the end of the log,
 advances the peer's vector. Otherwise the vector could cover an old version of a row while the row's
-newest version, the only one in the log, is still unsent.
+newest version, the only one in the log, is still unsent. So a transfer does not end while more than
+one part's rows change per round trip. Such a link could not keep up afterwards either.
 
 Rows in columns identify entries by hash. They include the full key of each entry added since the
 last transfer that the peer received to its end. The end of a part would be too late a limit: an
@@ -17,7 +18,7 @@ refuses a row without its key, and then receives all keys again.
 
 The size of parts (`GOSSIP_ROWS_MAX`) and the resend interval affect speed only. The rules above are
 needed for convergence. `Gossip` asks for the deltas, and `ShardStore.merge` merges them at the
-peer. docs/internals/gossip.md explains promises and the horizon.
+peer. docs/internals/replication.md explains promises and the horizon.
 """
 
 from __future__ import annotations

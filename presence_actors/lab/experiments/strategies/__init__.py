@@ -3,6 +3,11 @@
 Each of `gossip`, `ttl` and `lww` defines a site, and `gossip` also one that marks. `model` gives
 all sites the same time, network, devices and sessions, so only the replication differs.
 `docs/internals/strategies.md` compares the models, and says what they leave out.
+
+To add a built-in strategy, write a module with a subclass of `Site` and a function `start`. Add a
+member to `Strategy`, a `Variant` to `variants`, a style in `report/figures.py`, and its expected
+errors to `tests/simulation/experiments/test_strategies.py`. The new name changes the format of
+reports, so increment `REPORT_VERSION`.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ keeps the list instead, and says what it cannot know, as our service does.
 
 After a move, two lists have the session, and the copy with more resumes counts. An ended session
 stays listed until older copies are gone.
+
+The down period follows Phoenix.Tracker. That sends deltas, so this model says nothing of its
+traffic.
 """
 
 from __future__ import annotations

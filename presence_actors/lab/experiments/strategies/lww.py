@@ -8,6 +8,9 @@ finds the register of a connected device overwritten writes it again at the devi
 
 The site's number breaks a tie. The old site of a move writes no end once the register names another
 site.
+
+The wait for that heartbeat decides the time to agree. Writing again at once would be quicker, but
+the old site would still show the leave.
 """
 
 from __future__ import annotations

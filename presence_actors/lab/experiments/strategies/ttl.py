@@ -9,6 +9,9 @@ cannot overwrite or delete the new site's key.
 
 A site writes a key at each change and every third of the TTL, spread over time, and deletes it when
 the session ends. The store pushes changes and expiries reliably and at the exact time.
+
+The store's place matters. In the topology `bridge` it is at one of the two sites that lose each
+other. At the third, it would see no fault.
 """
 
 from __future__ import annotations

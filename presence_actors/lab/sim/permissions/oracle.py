@@ -11,6 +11,15 @@ A replica of another zone counts only after 5 s without faults. The oracle also 
   missed, if the entry is older than the binding intent.
 - Until the end, a count is only compared with the visible users that have ever joined the room.
 - A watcher may see the last-seen time that a block has stored for it, even if that is private.
+
+A failure of this scenario names one of these invariants:
+
+* P1: Nothing is watched, joined or broadcast that the device's credentials never allowed.
+* P2: A credential allows nothing once it is replaced, has expired, or is revoked by a binding rule.
+* P3: A binding block or `invisible` keeps a user out of entries, counts and statuses.
+* P4: A private last seen is not shown, and that of a hidden user is no newer than the hiding.
+* P5: Each acknowledged rule is stored, and none is lifted without a command.
+* P6: In the end, every watcher sees and hears exactly what it may.
 """
 
 from __future__ import annotations
@@ -345,7 +354,7 @@ def _keep_greatest(rows: dict[Key, Row], row: Row) -> None:
 
 # Judging.
 
-#: The invariants: see docs/internals/simulator.md.
+#: The invariants that a failure names, which the module's docstring lists.
 _NEVER_ALLOWED: Final = "P1"
 _NO_LONGER_ALLOWED: Final = "P2"
 _HIDDEN: Final = "P3"
