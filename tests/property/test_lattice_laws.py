@@ -135,7 +135,10 @@ def test_merge_is_commutative(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_merge_is_associative(lattice: Lattice, data: DataObject) -> None:
-    """The grouping of merges does not matter."""
+    """The grouping of merges does not matter.
+
+    Invariant A2.
+    """
     first, second, third = data.draw(lattice.triples)
     one = lattice.merge(lattice.merge(first, second), third)
     other = lattice.merge(first, lattice.merge(second, third))
@@ -235,7 +238,10 @@ def test_a_delta_does_what_the_full_state_does(maps: tuple[LWWMap, LWWMap, LWWMa
 @pytest.mark.slow
 @given(maps=map_triples())
 def test_applying_again_reports_no_changes(maps: tuple[LWWMap, LWWMap, LWWMap]) -> None:
-    """A second apply finds nothing to do, and nothing moves in the change log."""
+    """A second apply finds nothing to do, and nothing moves in the change log.
+
+    Invariant A5.
+    """
     sender, receiver, _ = maps
     receiver.apply(sender.state(), wall_ms=WALL_MS)
     position, digest = receiver.log_position, receiver.digest()

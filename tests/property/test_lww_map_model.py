@@ -432,7 +432,10 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
 # Use more examples than the default, since short runs cover little. `make soak` raises it.
 @pytest.mark.parametrize("examples", parts_of(max(settings().max_examples, 200)))
 def test_any_run_of_the_machine_keeps_the_invariants(examples: int) -> None:
-    """Replicas write, gossip and restart in any order."""
+    """Replicas write, gossip and restart in any order.
+
+    Invariant A4.
+    """
     run_state_machine_as_test(
         ReplicasOfTheMap, settings=settings(max_examples=examples, stateful_step_count=60)
     )

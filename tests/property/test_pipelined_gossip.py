@@ -142,6 +142,7 @@ def kind_of(message: PeerMessage) -> str:
 def test_no_vector_covers_a_missing_write_and_the_replicas_converge(
     names: str, seed: int, monkeypatch: pytest.MonkeyPatch, *, restarts: bool
 ) -> None:
+    """Invariant A3."""
     monkeypatch.setattr(repair, "GOSSIP_LISTED_MAX", 4)
     monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", 9)
     network = Network([NodeName(name) for name in names.split()], seed)

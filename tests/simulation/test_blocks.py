@@ -119,7 +119,10 @@ BLOCKED = {"she goes on": Situation(["a/g0"], after=keeps_busy), **SITUATIONS}
 @pytest.mark.slow
 @pytest.mark.parametrize("name", tiered(BLOCKED, "one device", "reconnects", "a worker dies"))
 def test_s_invis_a_block_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Guarantee G8."""
+    """Guarantee G8.
+
+    Invariant A19.
+    """
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     blocked, gone = (run_situation(BLOCKED[name], hides=hides) for hides in (True, False))
     assert blocked[1] == gone[1]

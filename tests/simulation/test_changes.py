@@ -230,6 +230,7 @@ def test_a_wish_that_changes_midway_leaves_nothing_behind() -> None:
 
 @pytest.mark.slow
 def test_an_old_replica_stays_until_the_new_one_has_saved_its_records() -> None:
+    """Invariant A20."""
     office = Office(workers=2, gateways=2, replicas=1)
     world = office.world
     world.disks.full.add(W[0])

@@ -131,6 +131,7 @@ def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("after_ms", range(100, 900, 100))
 def test_a_crash_during_a_handover_loses_nothing(after_ms: int, monkeypatch) -> None:
+    """Invariant A18."""
     monkeypatch.setattr(persistence, "HANDOVER_ROWS_MAX", 2)
     world = started(nodes=3, shards=4, replicas=1)
     choose(world, USERS, "kept")

@@ -1,7 +1,7 @@
 """Replays counterexamples from the model of the horizon (`tests/model`) with real replicas.
 
-Each scenario is the history in `tests/model/histories.py` for one rule of
-decision 13 in docs/internals/decisions.md.
+Each scenario is the history in `tests/model/histories.py` for one of the `Rules` in
+`tests/model/parts.py`.
 """
 
 from __future__ import annotations

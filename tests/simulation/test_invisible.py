@@ -236,7 +236,10 @@ def tiered(names: Iterable[str], *further: str) -> list[object]:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", tiered(SITUATIONS))
 def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Guarantee G8."""
+    """Guarantee G8.
+
+    Invariant A15.
+    """
     monkeypatch.setattr(network, "_JITTER_MS", 0)
     hidden, gone = (run_situation(SITUATIONS[name], hides=hides) for hides in (True, False))
     assert hidden[1] == gone[1]

@@ -143,6 +143,8 @@ def test_a_one_way_link_turns_no_user_offline(deaf: int) -> None:
     ```
     w0 --X--> w1    w0 <----- w1     (or the reverse)
     ```
+
+    Invariant A10.
     """
     world = small_world()
     place(world, {0: 0, 1: 1})
@@ -292,6 +294,8 @@ def test_a_cut_off_holder_that_moved_often_loses_against_the_client_that_resumed
     g0  --attaches 1, 2, 3, 4 ...-- (client gone, does not know)
     g1           --hello resume=1-->  wins everywhere
     ```
+
+    Invariant A8.
     """
     world = small_world()
     place(world, {0: 0, 1: 1})
@@ -363,6 +367,8 @@ def test_a_gateway_that_wakes_up_reads_its_input_before_expiring_sessions() -> N
     alice  X drop  --hello-->
     bob    beat beat beat beat beat beat
     ```
+
+    Invariant A16.
     """
     world = small_world(gateways=1)
     watcher = watch(world, [0])

@@ -38,7 +38,10 @@ def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]
 
 
 def test_a_seed_gives_one_trace_in_every_process() -> None:
-    """I22: the time line and the hash of all frames do not depend on `PYTHONHASHSEED`."""
+    """I22: the time line and the hash of all frames do not depend on `PYTHONHASHSEED`.
+
+    Invariant A17.
+    """
     first, second = (
         sim("--seed", "2", "--for", "120s", "--trace", hash_seed=number) for number in (1, 2)
     )

@@ -104,6 +104,8 @@ async def silence_is_not_leaving_at_once(stage: Stage) -> None:
     bob    joins --x  (silent)
     alice        online ......................... offline, reason timeout
                       |<- lease ->|<- grace ->|
+
+    Invariant A11.
     """
     alice = await stage.person("alice", gateway=0)
     bob = await stage.person("bob", gateway=1)
@@ -197,6 +199,8 @@ async def a_restarted_worker_says_unknown(stage: Stage) -> None:
 
     w0   --X  (restarts)  unknown ......... heal, synced, ready
     w1        x- - - - cut - - - - x
+
+    Invariant A9.
     """
     alice = await stage.person("alice", gateway=0)
     await alice.join("lobby")
@@ -326,6 +330,8 @@ async def two_sides_of_a_cut(stage: Stage) -> None:
 
     w0 g0  alice, eve's desk     --------- x 10 s x --------- same as
     w1 g1  carol, eve's phone    --------- x      x --------- w1
+
+    Invariant A7.
     """
     # No client may cross the partition, even if it loses its connection.
     await at_home(stage)

@@ -120,6 +120,8 @@ async def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_a
 
     slow   . . . . . (does not read) . . . . . reads ... 4513
     quick  1 2 3 4 ...                           n
+
+    Invariant A13.
     """
     async with Gateway() as gateway:
         slow, lagging = await gateway.greet("slow")

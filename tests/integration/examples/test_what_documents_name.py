@@ -2,7 +2,6 @@
 
 import ast
 import re
-from collections.abc import Iterator
 from functools import cache
 
 import pytest
@@ -19,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 NAMED_TEST = re.compile(r"`(tests/[\w/]+\.py)(?:::|`\s*\()[`(]*(test_\w+)`")
 NAMED_STORY = re.compile(r"`story (\w+)`")
-TABLE_ROW = re.compile(r"^\|(.+)\|$", re.MULTILINE)
+NAMED_PATH = re.compile(r"`(\w+/[\w/-]*(?:/|\.py))`")
 COMMAND = re.compile(
     r"(?:^\$ |`)presence ((?:(?:fault|config|secret) )?[a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE
 )
@@ -40,15 +39,6 @@ def names_in(file: str) -> frozenset[str]:
     return frozenset(node.name for node in found)
 
 
-def rows_of(document: str, heading: str) -> Iterator[list[str]]:
-    """Yield the cells of each body row of the tables in a section."""
-    _, _, rest = text_of(ROOT / document).partition(f"\n## {heading}\n")
-    section = rest.partition("\n## ")[0]
-    for paragraph in section.split("\n\n"):
-        for row in TABLE_ROW.findall(paragraph)[2:]:
-            yield [cell.strip() for cell in row.split(" | ")]
-
-
 def test_each_test_and_story_that_a_document_names_exists() -> None:
     broken = []
     for path in markdown_files():
@@ -66,23 +56,25 @@ def test_each_test_and_story_that_a_document_names_exists() -> None:
     assert not report(broken)
 
 
-def test_each_invariant_names_what_checks_it() -> None:
-    """The last column of each row names a test or a story."""
-    rows = list(rows_of("ARCHITECTURE.md", "Invariants"))
-    assert rows
+def test_each_file_that_the_pages_on_the_code_name_exists() -> None:
     broken = [
-        f"ARCHITECTURE.md: {cells[0]}: names no test"
-        for cells in rows
-        if not (NAMED_TEST.search(cells[-1]) or NAMED_STORY.search(cells[-1]))
+        f"{name_of(page)}: {name}"
+        for page in (ROOT / "ARCHITECTURE.md", *ROOT.glob("docs/internals/*.md"))
+        for name in NAMED_PATH.findall(text_of(page))
+        if not (ROOT / name).exists() and not (ROOT / "presence_actors" / name).exists()
     ]
     assert not report(broken)
 
 
-def test_the_tests_name_exactly_the_guarantees_that_exist() -> None:
-    listed = set(re.findall(r"\bG\d+\b", text_of(ROOT / "docs/internals/failure-model.md")))
+@pytest.mark.parametrize(
+    ("page", "word", "letter"),
+    [("ARCHITECTURE.md", "Invariant", "A"), ("docs/internals/failure-model.md", "Guarantee", "G")],
+)
+def test_the_tests_name_exactly_the_statements_of_a_page(page: str, word: str, letter: str) -> None:
+    listed = set(re.findall(rf"^\| ({letter}\d+) \|", text_of(ROOT / page), re.MULTILINE))
     tests = "\n".join(text_of(path) for path in python_files("tests"))
     assert listed
-    assert set(re.findall(r"Guarantee (G\d+)", tests)) == listed
+    assert set(re.findall(rf"{word} ({letter}\d+)", tests)) == listed
 
 
 def test_the_scenarios_and_topologies_that_are_named_exist() -> None:

@@ -63,7 +63,10 @@ def test_many_ticks_are_consecutive() -> None:
 
 
 def test_a_tick_exceeds_what_was_observed() -> None:
-    """A write made after seeing x is stamped after x, even if the wall clock is behind."""
+    """A write made after seeing x is stamped after x, even if the wall clock is behind.
+
+    Invariant A1.
+    """
     clock = clock_at(1000)
     clock.observe(pack_stamp(1100, 9), 1000)
     assert clock.tick(1000) == pack_stamp(1100, 10)

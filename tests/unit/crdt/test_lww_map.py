@@ -221,7 +221,10 @@ NEAR = pack_stamp(NOW_MS + 100, 9)
 def test_far_future_stamp_refuses_the_whole_delta_and_moves_nothing(
     delta_at: Callable[[Stamp], Delta],
 ) -> None:
-    """The stamp may be in the clock, a row or a component. At the bound it is accepted."""
+    """The stamp may be in the clock, a row or a component. At the bound it is accepted.
+
+    Invariant A6.
+    """
     presences = new_map()
     with pytest.raises(StampTooFar) as caught:
         presences.apply(delta_at(FAR), wall_ms=NOW_MS)

@@ -416,6 +416,7 @@ def test_any_text_is_a_message_or_a_refusal(text: str) -> None:
 
 @given(st.binary())
 def test_s_decode_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
+    """Invariant A14."""
     decode_or_refuse(data)
 
 

@@ -81,6 +81,8 @@ def test_events_add_up_to_the_state_for_any_sequence_of_frames(
 
     The local state equals the real one whenever it is synced, and the events always add up to the
     local state. Two states that differ in n entries are exactly n events apart.
+
+    Invariant A12.
     """
     presence = watched()
     told: dict[str, Entry] = {}
