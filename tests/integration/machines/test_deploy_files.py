@@ -109,16 +109,49 @@ esac
 """
 
 
+#: The same for a system's Python of some version. Each environment runs with that version only.
+SYSTEM_PYTHON = """#!/bin/bash
+case $1 in
+  -c) echo $VERSION ;;
+  -m) install -D "$0" "$3/bin/pip"; install "$0" "$3/bin/python"; echo $VERSION >"$3/bin/made" ;;
+  download) cp "${@: -1}" "${@: -2:1}" ;;
+  -I) [[ $(<"${0%/*}/made") == $VERSION ]] ;;
+esac
+"""
+
+
+def install(folder: Path, python: str, version: str = "") -> subprocess.CompletedProcess[str]:
+    shutil.copytree(DEPLOY, folder / "deploy", dirs_exist_ok=True)
+    shutil.copy(ROOT / "requirements.lock", folder)
+    (folder / "presence_actors-1-py3-none-any.whl").touch()
+    (folder / "python").touch(0o700)
+    (folder / "python").write_text(python)
+    words = ["env", "PYTHON=./python", f"VERSION={version}", "deploy/install", "releases"]
+    return subprocess.run(words, cwd=folder, capture_output=True, text=True, check=False)
+
+
 def test_s_supply_a_package_with_an_unknown_hash_is_not_installed(tmp_path: Path) -> None:
-    shutil.copytree(DEPLOY, tmp_path / "deploy")
-    shutil.copy(ROOT / "requirements.lock", tmp_path)
-    (tmp_path / "presence_actors-1-py3-none-any.whl").touch()
-    (tmp_path / "python").touch(0o700)
-    (tmp_path / "python").write_text(OTHER_INDEX)
-    words = ["env", "PYTHON=./python", "deploy/install", "releases"]
-    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = install(tmp_path, OTHER_INDEX)
     assert (done.returncode, "the hash of ray.whl" in done.stderr) == (1, True), done.stderr
     assert not (tmp_path / "releases/current").exists()
+
+
+def test_another_python_gets_an_installation_beside_the_first(tmp_path: Path) -> None:
+    for version in ("3.11", "3.13"):
+        assert install(tmp_path, SYSTEM_PYTHON, version).returncode == 0
+        assert (tmp_path / "releases/current/.venv/bin/made").read_text().strip() == version
+    assert len([*tmp_path.glob("releases/1-*")]) == 2
+
+
+def test_a_release_is_installed_again_only_if_it_does_not_run(tmp_path: Path) -> None:
+    programs = tmp_path / "releases/current/.venv/bin"
+    install(tmp_path, SYSTEM_PYTHON, "3.11")
+    (programs / "kept").touch()
+    install(tmp_path, SYSTEM_PYTHON, "3.11")
+    assert (programs / "kept").exists()
+    (programs / "python").unlink()
+    assert install(tmp_path, SYSTEM_PYTHON, "3.11").returncode == 0
+    assert (programs / "python").exists()
 
 
 def test_machines_need_an_address() -> None:
