@@ -92,76 +92,84 @@ _DURATION: Final = re.compile(r"\d+(\.\d+)?|(\d+(\.\d+)?\s*(ms|min|m|s|h|d)\s*)+
 class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     """The timing settings that an operator can change, in milliseconds."""
 
-    #: A client's heartbeat interval, sent in `welcome`. The client adds +-20 % jitter.
+    #: How often an idle client sends a frame, give or take a fifth. The gateway tells it that.
     heartbeat_ms: int = 25_000
-    #: How long a gateway treats a silent connection as alive.
+    #: The timeout of a silent connection.
     client_lease_ms: int = 60_000
     #: A device that is idle for this long shows `away`.
     auto_away_ms: int = 600_000
     #: How long a disconnected session can resume without causing a presence event.
     grace_connection_ms: int = 15_000
-    #: The same for the sessions of a dead gateway, if longer than the lease and that grace period.
+    #: The same for the sessions of a dead gateway. A client may need its timeout to notice that, so
+    #: `client_lease_ms` plus `grace_connection_ms` applies if it is longer.
     grace_gateway_ms: int = 30_000
-    #: The interval of a gateway's heartbeat to each of its workers, and how long a replica treats a
-    #: silent gateway as alive.
+    #: How often a gateway sends a sign of life to each of its workers.
     gateway_beat_ms: int = 500
+    #: How long a replica treats a silent gateway as alive.
     gateway_lease_ms: int = 3_000
     #: A gateway switches to another replica after this much silence from its current one.
     peer_silence_ms: int = 1_000
-    #: Entries show `unreachable` after this much silence from their home replica. Until then, their
-    #: gateways can move to another replica without subscribers noticing.
+    #: Users show `unreachable` after this much silence from their replica. Until then, their
+    #: gateways can move to another replica without watchers noticing.
     unreachable_after_ms: int = 3_000
-    #: A silent gateway's entries are removed after this time, even without evidence of its death.
-    #: By default half the horizon, or as much as the other settings leave of it.
+    #: How long silence or overload can delay a leave, even without evidence of a gateway's death.
+    #: By default half of `horizon_ms`, or as much as the other settings leave of it.
     unreachable_ms_max: int = _DERIVED
-    #: How long a gateway has clients without reaching half of its zone's machines. By default 20 s,
-    #: or `unreachable_ms_max` if that is given, but then at least a minute.
+    #: How long a gateway has clients without reaching half of its zone's machines, and so how long
+    #: a lost machine is waited for. If only `unreachable_ms_max` is given, it is that, but at least
+    #: a minute.
     lease_ms: int = _DERIVED
     #: How long a session outlasts its grace period while a server is silent, if that is to be less
     #: than `unreachable_ms_max`.
     grace_silence_ms: int = FOREVER_MS
-    #: The shortest and longest interval between gossip rounds of a shard.
-    #: An idle round sends a promise.
+    #: The shortest interval at which the replicas of a shard exchange changes, as during a repair.
     gossip_interval_ms: int = 20
+    #: That interval while they are idle, and between zones.
     gossip_idle_ms: int = 250
-    #: An unacknowledged gossip delta or segment is resent after this time.
+    #: A server resends an unacknowledged message after this time.
     resend_ms: int = 500
-    #: The minimum interval between frames of one topic to its subscribers.
+    #: The shortest interval between the frames of one room or user to its watchers.
     gateway_tick_ms: int = 20
-    #: The pause after a tick of a process. A batch cuts it short, as does input to a quiet process.
+    #: The pause after a busy process has sent its changes. It is at most a quarter of the limit on
+    #: `batch_ms`.
     flush_ms: int = 5
-    #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
-    #: CPU per change, and adds half its length to the median delay.
+    #: How often a busy gateway reads the frames of its clients. A longer interval costs less CPU
+    #: per change, and adds half its length to the median delay. It is limited to `peer_silence_ms`
+    #: less `gateway_beat_ms`.
     batch_ms: int = 30
-    #: How often a node sends each other node what can wait (`core.shared.pulse`). With 0 it follows
-    #: from the number of workers. Up to `flush_ms`, there is no pulse.
+    #: How long a node of a large zone collects changes for another node, to save CPU. They reach
+    #: watchers up to that much later. With 0, it is 125 ms above 16 workers, 250 ms above 75, and
+    #: 500 ms above 150. With 1, nothing waits.
     pulse_ms: int = 0
-    #: How long a gateway keeps following a topic after its last subscriber has left.
+    #: How long a gateway keeps following a room or user after its last watcher has left.
     interest_linger_ms: int = 10_000
-    #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.
+    #: How long a new watcher or a read waits for data before it gets a `starting` view. Twice
+    #: `pulse_ms` is added.
     snapshot_wait_ms: int = 1_000
-    #: How long a restarted replica waits for the gateways' announcements if no peer can sync it.
+    #: How long a restarted replica without peers waits for the gateways. It also prolongs the wait
+    #: for clients after a restart, so raise it if a proxy needs long to let them all back in.
     startup_grace_ms: int = 3_000
     #: How long a user's new status must last before a webhook reports it.
     webhook_debounce_ms: int = 2_000
-    #: How long an origin may be silent before its rows need a full resync. Tombstones are kept for
-    #: this long plus the leases and grace periods (`crdt.horizon`).
+    #: The longest cut that heals by sending only the changes; equal in all zones. It is also how
+    #: long a kick waits for a gateway that is cut off, and how long ephemeral users have records.
+    #: Ended sessions stay in memory for this long plus its lower bound, 92 minutes by default.
     horizon_ms: int = _HORIZON_MS
-    #: How long the erasure record of a user is kept: 400 days. Keep no backup for longer.
+    #: How long no backup can bring back a forgotten user. Keep no backup for longer.
     forgotten_ms: int = 400 * 86_400_000
     #: How long a last-seen time is kept and shown, and with it the user's webhook record.
     last_seen_ms: int = FOREVER_MS
-    #: How long an intent is kept after it was cleared or has run out
-    #: (`core.replica.records.retention`).
+    #: How long an intent is kept after it was cleared or has run out.
     ended_intent_ms: int = FOREVER_MS
-    #: Upper bound on the difference between any two clocks.
+    #: The greatest allowed difference between any two clocks.
     drift_ms_max: int = 2_000
-    #: A client's reconnect delay: full jitter up to the first value, then exponential backoff up to
-    #: the second.
+    #: The window in which the clients of a stopped gateway first try to reconnect.
     reconnect_jitter_ms: int = 10_000
+    #: The longest pause between the attempts of a Python client that is given these settings. A
+    #: server takes it to be at least `client_backoff_ms`.
     reconnect_ms_max: int = 60_000
-    #: If shorter than the default, `welcome` tells clients to pause no longer between attempts, and
-    #: servers rely on that. Clients of release 0.3.0 or earlier ignore it.
+    #: If shorter than the default, gateways tell clients to pause no longer between attempts, and
+    #: rely on that. Clients of release 0.3.0 or earlier ignore it.
     client_backoff_ms: int = 60_000
 
     @classmethod
@@ -342,20 +350,26 @@ class AbuseLimits(msgspec.Struct, frozen=True, kw_only=True):
     A rate is per minute, and a minute's worth may come at once.
     """
 
-    #: A user's sockets, event streams and waiting queries, and the rate of new connections.
+    #: A user's open sockets, event streams and waiting HTTP reads.
     user_connections: int | None = 1_000
+    #: Her new sockets and event streams per minute.
     user_connects: int | None = 6_000
-    #: The rates of a user's requests on sockets, queries over HTTP, and broadcasts on sockets.
+    #: Her `set`, `patch`, `sub` and `intent` per minute. A `sub` counts once for every ten names.
     user_requests: int | None = 60_000
+    #: Her HTTP reads per minute. A read counts once for each room, and for every ten users.
     user_reads: int | None = 30_000
+    #: Her broadcasts on sockets per minute, plus one for every 10 kB.
     user_broadcasts: int | None = 30_000
-    #: The different users that a user watches in a day.
+    #: The different users that she watches per day, or per hour if she is ephemeral. Members of
+    #: rooms do not count. Beyond 128 MiB of such counts, a gateway forgets the oldest early.
     user_watched: int | None = 20_000
-    #: An address's sockets and event streams, and the rate of its attempts to connect.
+    #: An address's open sockets and event streams.
     address_connections: int | None = 20_000
+    #: Its attempts to connect per minute.
     address_connects: int | None = 60_000
-    #: The rates of an address's HTTP requests, and of its frames other than native heartbeats.
+    #: Its HTTP requests per minute.
     address_requests: int | None = 120_000
+    #: Its frames per minute, except the heartbeats of our own clients.
     address_frames: int | None = 600_000
 
     def check(self) -> AbuseLimits:
@@ -503,6 +517,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: The folder for users' records, at the same path on each machine. If empty, `data` in the
     #: zone's state folder. With `NO_DATA`, records are kept in memory only.
     data: str = ""
+    #: Whether to start without records in a folder that has those of another zone.
+    share_data: bool = False
     #: The address at which gateways serve metrics. They use `metrics_port`, `metrics_port` + 1, ...
     #: The port 0 picks free ports, and None serves no metrics.
     metrics_host: str = "127.0.0.1"

@@ -191,6 +191,7 @@ class Cluster:
         with folder.locked():
             preconditions.require_none_running(folder)
             if address is None:
+                preconditions.require_own_records(config, data_folder)
                 preconditions.require_usable_machine(config)
             watchdog = RayWatchdog(state_dir) if address is None else None
             deadline = time.monotonic() + timeout_s
@@ -304,6 +305,9 @@ class Cluster:
                 ]
                 run_on = partial(actor_factory.run_on, settings=settings)
                 machine_tasks.collect_files(folder, self.config, machines, run_on, unwanted)
+                if self._state.local_ray is None:
+                    uses = machine_tasks.uses_of(folder, self.config.zone, machines, run_on)
+                    preconditions.require_own_records(self.config, folder, uses)
         progress("the supervisor")
         # Another machine may have started the zone in the meantime.
         with contextlib.suppress(ValueError):

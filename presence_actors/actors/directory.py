@@ -371,6 +371,8 @@ class FolderSpace(msgspec.Struct, frozen=True, kw_only=True):
     total_bytes: int = 0
     #: The permission bits.
     mode: int = 0
+    #: The zones that have files for records there.
+    zones: list[str] = []
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True):

@@ -90,7 +90,7 @@ class OneProcessZone:
 
         Raises:
             PresenceError: The settings are invalid, a port or the data folder is taken, or a file
-                with records cannot be read.
+                with records cannot be read or is another zone's.
         """
         async with contextlib.AsyncExitStack() as stack:
             if self._settings.data_folder is not None:
@@ -226,6 +226,7 @@ class OneProcessZone:
         zone = self._settings.config.zone
         path = end_file_in(folder, zone)
         with held_folder(folder, zone):
+            preconditions.require_own_records(self._settings.config, folder)
             known = [one for one in (self.ended, read_end(path)) if one is not None]
             self.ended = min(known, default=None)
             write_end(path, WallMs(0))  # What a crash leaves: an end at an unknown time.

@@ -3,12 +3,17 @@
 import os
 import re
 import socket
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from presence_actors.actors.directory import Directory, seats_of
 from presence_actors.actors.local import local_ray
-from presence_actors.actors.local.state_folder import StateFolder, command_for, find_secret
+from presence_actors.actors.local.state_folder import (
+    StateFolder,
+    command_for,
+    find_secret,
+    zones_of,
+)
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import ZoneId
@@ -17,6 +22,7 @@ from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.certificates import load_credentials
 from presence_actors.runtime.tcp import is_loopback
+from presence_actors.storage.other_zones import FolderUse, use_of
 from presence_actors.storage.record_file import require_readable
 from presence_actors.storage.worker_disk import files_of_zone
 
@@ -166,6 +172,7 @@ def require_startable(settings: Settings, folder: StateFolder, address: str | No
     if address is None and is_running:
         require_usable_certificate(config)
     elif address is None:
+        require_own_records(config, folder.data_folder(config))
         require_usable_machine(config)
 
 
@@ -215,6 +222,62 @@ def require_usable_data(folder: Path | None, zone: str) -> None:
         raise ConfigError("data", str(folder), "must be a folder, or none")
     for path in files_of_zone(folder, zone):
         require_readable(path)
+
+
+def require_own_records(
+    config: ClusterConfig, folder: Path | None, uses: Sequence[FolderUse] | None = None
+) -> None:
+    """Refuse a zone that is new to a data folder in which another zone's records lie unread.
+
+    Only a start asks this, so that no change of a running cluster is refused. A zone that joins
+    others gets their records.
+
+    Args:
+        config: The zone's configuration.
+        folder: Its data folder.
+        uses: What that shows on each of its machines. By default, it has only this one.
+    """
+    if folder is None or config.share_data or config.join:
+        return
+    uses = [use_of(folder, config.zone)] if uses is None else uses
+    unread = {zone: file for one in uses for zone, file in one.unread.items()}
+    if unread and not any(one.is_known for one in uses):
+        raise UsageError(
+            f"the data folder {folder} has {records_of(unread)}, and none of zone {config.zone}, "
+            "which does not read them and would show their invisible users",
+            remedy=f"to use them, pass --zone {min(unread)}; for a separate zone, choose another "
+            "--data or pass --share-data (in Python, share_data=True); to rename a zone, see "
+            "docs/storage.md#the-data-folder",
+        )
+
+
+def unread_records_warnings(config: ClusterConfig, folder: StateFolder) -> Iterator[str]:
+    """Name the records on this machine that a zone will not read, if that does not stop its start.
+
+    A new folder may be meant, as for a second zone. So one left behind only gets a warning.
+    """
+    data = folder.data_folder(config)
+    if data is None or config.share_data or config.join:
+        return
+    use = use_of(data, config.zone)
+    if use.is_known and use.unread:
+        yield (
+            f"the data folder {data} also has {records_of(use.unread)}, which zone {config.zone} "
+            "does not read; add them with `presence restore FILE`, or pass --share-data"
+        )
+    elif config.port and not (use.is_known or use.unread):  # A throwaway has the port 0.
+        for state in zones_of(folder.path.parent):
+            default = state.data_folder(ClusterConfig())
+            if default and (unread := use_of(default, zone="").unread):
+                yield (
+                    f"zone {config.zone} has no records in {data}, while {default} has "
+                    f"{records_of(unread)}; if you need those, check --zone and --data"
+                )
+
+
+def records_of(files: Mapping[str, str]) -> str:
+    """Describe {zone: one of its files}."""
+    return "records of " + " and ".join(f"zone {zone} ({file})" for zone, file in files.items())
 
 
 def require_usable_certificate(config: ClusterConfig) -> None:

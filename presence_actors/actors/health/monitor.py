@@ -49,6 +49,7 @@ from presence_actors.links.connection import LinkInfo
 from presence_actors.links.inquiries import Inquiries
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.operator_files import judged_mode
+from presence_actors.storage.other_zones import zones_in
 from presence_actors.wire.peer import VERSION
 
 _log = logging.getLogger(__name__)
@@ -447,4 +448,5 @@ def _space(path: str) -> FolderSpace:
         free_bytes=usage.free,
         total_bytes=usage.total,
         mode=mode,
+        zones=zones_in(Path(path)),
     )

@@ -17,6 +17,7 @@ from presence_actors.errors import UsageError
 from presence_actors.runtime.logs.files import Cursor, read_after
 from presence_actors.storage import moving
 from presence_actors.storage.errors import DiskError
+from presence_actors.storage.other_zones import FolderUse, use_of
 
 __all__ = [
     "MachineLogs",
@@ -27,6 +28,7 @@ __all__ = [
     "needs_own_environment",
     "require_installed",
     "require_machines",
+    "uses_of",
 ]
 
 _REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
@@ -169,6 +171,12 @@ def collect_files(
             f"a file in {folder} cannot be moved from a machine without a worker ({error})",
             remedy="fix that, or start a worker on every machine",
         ) from error
+
+
+def uses_of(folder: Path, zone: str, machines: Sequence[str], run_on: RunOn) -> list[FolderUse]:
+    """Return what the data folder of each machine shows of this zone, and of others."""
+    with ThreadPoolExecutor() as threads:
+        return list(threads.map(lambda one: run_on(one, use_of, folder, zone), machines))
 
 
 def copy_file(path: Path, source: str, target: str, run_on: RunOn) -> None:

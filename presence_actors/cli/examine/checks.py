@@ -108,6 +108,7 @@ def check_survey(survey: Survey, own: Environment) -> list[Check]:
         if inspection.signals and (environment := inspection.signals.environment):
             environments[survey.process_of(name)] = environment
             checks += _machine(inspection.description.host, environment)
+            checks += _other_zones(survey.zone, inspection.description.host, environment)
     checks += [*_layout(survey), *_connections(survey), *_versions(survey, environments, own)]
     return _once_for_each_subject(checks)
 
@@ -227,6 +228,18 @@ def _machine(host: str, environment: Environment) -> Iterator[Check]:
         yield _limit(
             f"{backlog} connections may wait at a port of {host}",
             f"run: sysctl net.core.somaxconn={_BACKLOG}" if backlog < _BACKLOG else None,
+        )
+
+
+def _other_zones(zone: str, host: str, environment: Environment) -> Iterator[Check]:
+    data = environment.folders.get("data")
+    if data and (others := [one for one in data.zones if one != zone]):
+        yield Check(
+            "files",
+            Level.WARNING,
+            f"zone {zone} does not read the records of zone {listed(others)} in {data.path} on "
+            f"{host}; unless that is a separate zone, add each file with: "
+            f"{command_for(zone, 'restore FILE')}",
         )
 
 

@@ -281,6 +281,7 @@ OPTIONS: Final = (
         "Folder for intents and last-seen times, on each machine; `none` for memory only. "
         "Default: in the state folder.",
     ),
+    Option("share_data", SWITCH, "Start empty even if that folder has another zone's records."),
     Option(
         "times",
         choice(Times),

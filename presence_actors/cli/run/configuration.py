@@ -84,6 +84,7 @@ def print_warnings(given: GivenOptions, settings: "Settings") -> None:
     """
     import asyncio
 
+    from presence_actors.actors.control.preconditions import unread_records_warnings
     from presence_actors.edge.auth.tokens import TokenVerifier
 
     verifier = TokenVerifier.of(settings.config, *settings.token_keys)
@@ -97,5 +98,7 @@ def print_warnings(given: GivenOptions, settings: "Settings") -> None:
             "a token without permissions opens every room and user of its namespace; pass "
             "--closed, or write closed = false in the configuration file if you want that"
         )
+    if given.address is None:
+        about_values += unread_records_warnings(config, state_folder_of(config.zone))
     for warning in (*about_values, *asyncio.run(verifier.probe())):
         warn(f"warning: {warning}")

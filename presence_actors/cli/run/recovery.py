@@ -10,6 +10,7 @@ import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages, warn
+from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
@@ -81,6 +82,12 @@ def restore(
             "before it shows any user."
         ),
     ] = None,
+    share_data: Annotated[
+        bool,
+        typer.Option(
+            "--share-data", help="With --data: even if only another zone has records there."
+        ),
+    ] = False,
     zone: Zone = "a",
     address: Address = None,
     as_json: AsJson = False,
@@ -97,7 +104,8 @@ def restore(
     if data is not None:
         if replace or address:
             raise UsageError("--replace and --address need a running service, and exclude --data")
-        _restore_at_start(file.expanduser(), data.expanduser(), zone, as_json=as_json)
+        config = ClusterConfig(zone=zone, share_data=share_data)
+        _restore_at_start(file.expanduser(), data.expanduser(), config, as_json=as_json)
         return
     with stages("Restoring"):
         content = read_backup(file.expanduser())
@@ -111,13 +119,15 @@ def restore(
         say(f"restored {file}: {listed}")
 
 
-def _restore_at_start(file: Path, folder: Path, zone: str, *, as_json: bool) -> None:
+def _restore_at_start(file: Path, folder: Path, config: ClusterConfig, *, as_json: bool) -> None:
     from presence_actors.actors.backup import leave_in_folder, read_backup
+    from presence_actors.actors.control.preconditions import require_own_records
     from presence_actors.actors.one_process import held_folder
 
     content = read_backup(file)
-    with held_folder(folder, zone):
-        leave_in_folder(content, folder, zone)
+    with held_folder(folder, config.zone):
+        require_own_records(config, folder)
+        leave_in_folder(content, folder, config.zone)
     _warn_of_webhooks(content)
     count = sum(len(shard.records) for shard in content)
     if as_json:

@@ -56,6 +56,7 @@ def test_a_healthy_zone_passes_each_check_once_for_each_machine() -> None:
         ({"folders": {"data": replace(DATA, free_bytes=5 * 10**8)}}, "warning files", "500 MB"),
         ({"folders": {"data": replace(DATA, free_bytes=0)}}, "failure files", "free some space"),
         ({"folders": {"data": replace(DATA, mode=0o777)}}, "warning files", "chmod o-w /d"),
+        ({"folders": {"data": replace(DATA, zones=["a", "eu"])}}, "warning files", "zone eu in /d"),
         ({"folders": {"log": FolderSpace(path="/l", trouble="Gone")}}, "failure files", "(Gone)"),
     ],
 )
@@ -66,6 +67,12 @@ def test_each_flaw_of_an_environment_is_one_line(changes, start, words) -> None:
     line = only_finding(zone)
     assert line.startswith(start)
     assert words in line
+
+
+def test_a_process_reports_the_zones_in_its_data_folder(tmp_path) -> None:
+    for name in ("eu.w0.sqlite", "eu.w1.0badcafe.sqlite", "a.w0.sqlite", "backup.sqlite"):
+        (tmp_path / name).touch()
+    assert measure_environment({"data": str(tmp_path)}).folders["data"].zones == ["a", "eu"]
 
 
 def test_a_trouble_is_a_failure() -> None:
