@@ -163,7 +163,7 @@ groups:
           description: >-
             A peer has another secret, or sends what it may not write. Look for DeltaRefused and
             MessageRefused in the log.
-          runbook: docs/monitoring.md#events
+          runbook: docs/reference/monitoring.md#events
 
       - alert: PresenceReplicasShareMachine
         expr: max by (zone, subject) (presence_trouble{kind="shared_machine"}) > 0

@@ -154,19 +154,31 @@ class StatusRule(enum.StrEnum):
     """The rule that decides a user's status."""
 
     # The rules of `core.shared.user_status`.
+    #: She has blocked this watcher.
     BLOCKED = "blocked"
+    #: She is hidden from all.
     INVISIBLE = "invisible"
+    #: Her intent decides.
     INTENT = "intent"
+    #: The strongest status of her devices decides.
     DEVICE = "device"
+    #: The servers of her sessions are out of contact.
     UNREACHABLE = "unreachable"
+    #: The servers are starting, or lack her data.
     NOT_SYNCED = "not_synced"
+    #: She has no session.
     NO_ENTRY = "no_entry"
     # Special cases of `DEVICE`, which only the devices' gateways can tell apart.
+    #: Her device is idle, and so shows `away`.
     IDLE = "idle"
+    #: Her device has lost its connection, and may still resume.
     GRACE = "grace"
+    #: Her device has lost its gateway, and may still resume.
     GATEWAY_GRACE = "gateway_grace"
     # Special cases of `NO_ENTRY`.
+    #: She has no session, and her tokens are revoked.
     REVOKED = "revoked"
+    #: She has no session, and has been forgotten.
     FORGOTTEN = "forgotten"
 
 

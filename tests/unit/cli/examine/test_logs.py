@@ -1,11 +1,9 @@
-"""`presence logs`, the copy on standard error, and the list of events in `docs/monitoring.md`."""
+"""`presence logs`, the copy on standard error, and the form of events."""
 
-import ast
 import json
 import os
 import re
 import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -14,7 +12,8 @@ from presence_actors.cli.examine.logs import echoed_log
 from presence_actors.config import ClusterConfig, LogFormat
 from presence_actors.runtime.logs.lines import Entry, time_text
 from tests.command_line import run_here
-from tests.project_files import ROOT, name_of, python_files, report, text_of, tree_of
+from tests.project_files import report
+from tests.reference import log_calls
 
 
 def line(age_s: int, level: str, actor: str, event: str, form=LogFormat.TEXT) -> str:
@@ -95,46 +94,15 @@ def test_a_cluster_in_the_foreground_prints_its_new_lines(logs, capfd, monkeypat
 
 
 FORMAT = re.compile(r"(%s|[A-Z]\w+)((?: \w+=\S+)*)")
-#: Passes on the messages of a library, which become `LibraryMessage`.
-RELAYS = ("presence_actors/edge/sockets/picows_connection.py",)
-#: Where `Report` is the effect that logs an event.
-REPORTERS = ("presence_actors/core/", "presence_actors/actors/")
-
-
-def logged_formats() -> Iterator[tuple[str, object]]:
-    """Yield the place and the format of each call of a log, and the name in each `Report`."""
-    for path in python_files("presence_actors"):
-        for node in ast.walk(tree_of(path)) if name_of(path) not in RELAYS else ():
-            match node:
-                case ast.Call(func=ast.Attribute(value=ast.Name("_log"), attr="log")):
-                    text = node.args[1]
-                case ast.Call(func=ast.Attribute(value=ast.Name("_log"), attr="isEnabledFor")):
-                    continue
-                case ast.Call(func=ast.Attribute(value=ast.Name("_log"))):
-                    text = node.args[0]
-                case ast.Call(func=ast.Name("Report")) if name_of(path).startswith(REPORTERS):
-                    text = node.args[0]
-                case _:
-                    continue
-            yield f"{name_of(path)}:{node.lineno}", getattr(text, "value", None)
 
 
 @pytest.mark.slow
-def test_each_event_has_a_name_and_fields_and_is_documented():
-    section = text_of(ROOT / "docs/monitoring.md").partition("\n### Events\n")[2]
-    rows = re.findall(r"\n\| ((?:`[A-Z]\w+`(?:, )?)+) \|", section)
-    documented = set(re.findall(r"\w+", " ".join(rows)))
-    events, broken = {"LibraryMessage", "LinesLost"}, []
-    for place, text in logged_formats():
+def test_each_event_has_a_name_and_fields():
+    broken = []
+    for place, _level, text in log_calls():
         found = FORMAT.fullmatch(str(text))
         if found is None or text is None:
             broken.append(f'{place}: the format must be like "EventName field=%s"')
         elif set(re.findall(r" (\w+)=", found[2])) & set(Entry._fields):
             broken.append(f"{place}: no field may be named {', '.join(Entry._fields)}")
-        elif found[1] != "%s":
-            events.add(found[1])
-    broken += [
-        f"docs/monitoring.md lacks a row for {event}" for event in sorted(events - documented)
-    ]
-    broken += [f"no code logs {event}" for event in sorted(documented - events)]
     assert not report(broken)

@@ -1,9 +1,7 @@
-"""The option `--limit`, its table in the manual, and `presence pseudonym`."""
+"""The option `--limit` and `presence pseudonym`."""
 
-import re
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
@@ -11,13 +9,6 @@ from presence_actors.config import AbuseLimits, ClusterConfig, load_limits
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.logs.lines import Pseudonyms
 from tests.command_line import run_here
-from tests.project_files import ROOT, text_of
-
-
-def test_each_limit_is_documented_with_its_default() -> None:
-    text = text_of(ROOT / "docs/configuration.md")
-    rows = re.findall(r"^\| `((?:user|address)_\w+)` \| (\d+) \|", text, re.MULTILINE)
-    assert {name: int(default) for name, default in rows} == msgspec.structs.asdict(AbuseLimits())
 
 
 def test_limits_survive_the_state_file(tmp_path: Path) -> None:
