@@ -20,10 +20,19 @@ from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import (
+    ACTIVITIES_PER_USER_MAX,
+    ACTIVITY_CHANGES_MAX,
+    ACTIVITY_CHANGES_MS,
+    BROADCASTS_PER_SECOND_MAX,
+    EVENT_ID_CHARACTERS_MAX,
+    HTTP_SESSIONS_PER_USER_MAX,
     ID_CHARACTERS_MAX,
     QUERY_ROOMS_MAX,
+    QUERY_SHARED_ENTRIES_MAX,
     QUERY_TOPICS_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
+    TRIGGERS_PER_SHARD_MAX,
+    TRIGGERS_PER_TARGET_MAX,
 )
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
 from presence_actors.edge.http import commands, monitoring, online, queries, schemas, triggers
@@ -184,6 +193,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /v1/topics",
         "Get the first page of several rooms.",
         {200: ("The rooms.", queries.Rooms)} | _QUERIED,
+        details=f"The rooms get equal shares of {QUERY_SHARED_ENTRIES_MAX:,} entries, so that a "
+        "large one cannot crowd out the others. If one has `next`, read on at its own route.",
         scope=Scope.READ,
         query=(
             Parameter(
@@ -203,6 +214,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /v1/users",
         "Get the statuses of users.",
         {200: ("The users.", queries.Users)} | _QUERIED,
+        details="The URL may have 48 kB, but many proxies allow only 8 kB.",
         scope=Scope.READ,
         query=(
             Parameter(
@@ -221,6 +233,11 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         f"GET {EVENTS}",
         "Stream server-sent events about rooms and users. Name at least one.",
         {200: ("The stream.", "text/event-stream")} | _USUAL,
+        details="An event's id grows with the number of shards that the stream touches. Above "
+        f"{EVENT_ID_CHARACTERS_MAX:,} characters it is left out, and the stream cannot resume, so "
+        "split such a stream. A reader that leaves 1 MB unread is disconnected. `EventSource` "
+        "would give up after a 503, so a request that accepts `text/event-stream` gets a 200 "
+        "instead, with only `retry` and `close`.",
         scope=Scope.READ,
         query=(
             Parameter(
@@ -269,6 +286,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /v1/rooms",
         "Get a page of the rooms that have a visible user, with their counts.",
         {200: ("The page.", RoomsPage)} | _USUAL,
+        details="Send the same `prefix` for each page. A room's name has no `room:` in front, "
+        "unless the name itself begins with `room:` or `user:`.",
         scope=Scope.LIST,
         query=(
             Parameter("prefix", schemas.text(ID_CHARACTERS_MAX), "How the rooms' names begin."),
@@ -290,6 +309,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "DELETE /v1/users/{user}/sessions",
         "End all current sessions of a user.",
         {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
+        details="A kick waits for up to an hour for a gateway behind a partition, and then spares "
+        "the sessions that have started since. With `revoke`, watchers see the reason `left`.",
         scope=Scope.KICK,
         revokes=True,
         query=(
@@ -307,6 +328,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "DELETE /v1/users/{user}/sessions/{ref}",
         "End the session that owns the entry with this ref.",
         {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
+        details="Only a gateway that has held the entry can tell its session. So this can miss a "
+        "device that has left the room and changed its gateway, unlike a kick of the whole user.",
         scope=Scope.KICK,
         query=(_REASON,),
         strict=False,
@@ -351,6 +374,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "PUT /v1/users/{user}/activities/{activity}",
         "Show what a user is doing, until a time. The status and the intent stay as they are.",
         {200: ("The activity.", commands.UserActivity)} | _USUAL | _errors(413),
+        details=f"A backend can have {ACTIVITIES_PER_USER_MAX} running for each user. If one of "
+        "her devices uses the same name, the backend's is shown.",
         scope=Scope.INTENT,
         body=http_bodies.ActivityBody,
         handler=commands.set_activity,
@@ -367,6 +392,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "PUT /v1/triggers/{trigger}",
         "Have one webhook posted once a user has left a room or is offline, or a room is empty.",
         {200: ("The trigger is saved.", triggers.TriggerSet)} | _USUAL | _errors(413),
+        details=f"A namespace can have {TRIGGERS_PER_SHARD_MAX:,} armed triggers in each shard, "
+        f"and {TRIGGERS_PER_TARGET_MAX:,} with the same user and room. More get `too_many`.",
         scope=Scope.TRIGGER,
         body=http_bodies.TriggerBody,
         handler=triggers.set_trigger,
@@ -401,6 +428,10 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "PUT /v1/users/{user}/presence/{session}",
         "Start or renew an HTTP session for a user's device without a socket.",
         {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413, 429),
+        details=f"A user can have {HTTP_SESSIONS_PER_USER_MAX} at each gateway. If different "
+        "bodies reach two gateways within 250 ms, either may win. Activities may change "
+        f"{ACTIVITY_CHANGES_MAX} times in {ACTIVITY_CHANGES_MS // 1_000} s: a further change gets "
+        "429, but the rest of its request applies.",
         scope=Scope.PUBLISH,
         body=http_bodies.PresenceBody,
         permits=True,
@@ -417,6 +448,9 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "POST /v1/heartbeat",
         "Start or renew the caller's HTTP session, for a device without a socket.",
         {200: ("The session.", commands.Carried)} | _USUAL | _errors(409, 413, 429),
+        details="A user may send two a second, in bursts of 20. Whatever `lease` says, the session "
+        "ends a grace period after the token expires, or after the next heartbeat is due if that "
+        "is later. The limits of a backend's HTTP sessions apply too.",
         scope=ANY_USER,
         body=http_bodies.HeartbeatBody,
         permits=True,
@@ -564,6 +598,8 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "POST /realtime/v1/api/broadcast",
         "Send several broadcasts to rooms, as Supabase clients do.",
         {202: ("Accepted.", None), 403: _FOREIGN, **_errors(400, 401, 413, 429)},
+        details=f"Each user may send {BROADCASTS_PER_SECOND_MAX} messages a second at each "
+        "gateway. One invalid message refuses all. A permit goes in `Presence-Permit`.",
         scope=ANY_USER,
         body=schemas.BROADCASTS,
         handler=lambda on: on.broadcasts.post_many,

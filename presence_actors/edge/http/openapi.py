@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from presence_actors.core.vocabulary import StatusFrame
-from presence_actors.edge.http.calls import PERMIT_HEADER
+from presence_actors.edge.http.calls import PERMIT_HEADER, PERMITS_MAX
 from presence_actors.edge.http.responses import Failure
 from presence_actors.edge.http.schemas import (
     COMBINATIONS,
@@ -56,7 +56,10 @@ class Parameter(NamedTuple):
 
 
 _PERMITS: Final = Parameter(
-    PERMIT_HEADER, STRING, "Permits of the token's user, comma-separated. May be repeated."
+    PERMIT_HEADER,
+    STRING,
+    f"Up to {PERMITS_MAX} permits of the token's user, comma-separated. "
+    "The header may have 16 kB, and may be repeated.",
 )
 _DEADLINE: Final = Parameter(
     DEADLINE_HEADER,
@@ -85,6 +88,8 @@ class Operation(msgspec.Struct, frozen=True):
     request: str
     summary: str
     answers: Answers
+    #: Limits and rare cases, for the reference.
+    details: str = ""
     #: The scope that the token needs; empty if no token is required.
     scope: str = ""
     #: Whether the user that the path names needs no scope.
@@ -208,6 +213,8 @@ def _operation_object(operation: Operation) -> dict[str, object]:
             )
         },
     }
+    if operation.details:
+        spec["description"] = operation.details
     if operation.scope:
         # Bearer schemes have no scopes in OpenAPI 3.1, but may list roles.
         roles = [] if operation.scope == ANY_USER else [operation.scope]

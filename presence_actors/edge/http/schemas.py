@@ -9,7 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.core import limits
+from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
+from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
+from presence_actors.edge.http.responses import Failure
 from presence_actors.wire import http_bodies
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 
@@ -30,6 +33,10 @@ def integer(minimum: int, maximum: int) -> Schema:
 def array(items: Schema, count_max: int, *, count_min: int = 1) -> Schema:
     """Return the schema of a list."""
     return {"type": "array", "items": items, "minItems": count_min, "maxItems": count_max}
+
+
+def _meanings(**texts: str) -> dict[str, Schema]:
+    return {field: {"description": words} for field, words in texts.items()}
 
 
 def _details(bytes_max: int) -> Schema:
@@ -71,7 +78,11 @@ IN_PATH: Final[dict[str, Schema]] = {
 }
 
 _PRESENCE: Final[dict[str, Schema]] = {
-    "rooms": {"propertyNames": ROOM, "maxProperties": limits.ROOMS_PER_SESSION_MAX},
+    "rooms": {
+        "propertyNames": ROOM,
+        "maxProperties": limits.ROOMS_PER_SESSION_MAX,
+        "description": "The meta of each room, by its name.",
+    },
     "status": {"enum": [status.word for status in EntryStatus]},
     "device": text(limits.DEVICE_CHARACTERS_MAX, length_min=1),
     "activities": {
@@ -81,16 +92,38 @@ _PRESENCE: Final[dict[str, Schema]] = {
     },
     "lease": {
         **_SPAN,
-        "description": f"From {limits.HTTP_LEASE_MS_MIN}ms to {limits.HTTP_LEASE_MS_MAX}ms.",
+        "description": "How long the session lasts without another request: from "
+        f"{limits.HTTP_LEASE_MS_MIN}ms to {limits.HTTP_LEASE_MS_MAX}ms, or else three heartbeats.",
     },
 }
 _END: Final[dict[str, Schema]] = {"until": {"anyOf": [MOMENT, {"type": "null"}]}, "for": _SPAN}
 _TEXTS: Final = {"text": TEXT, "emoji": text(limits.EMOJI_CHARACTERS_MAX)}
 _WATCHERS: Final = array(ID, limits.BLOCKS_PER_COMMAND_MAX, count_min=0)
 _CLAIMED_TIME: Final[Schema] = {"exclusiveMinimum": 0, "maximum": http_bodies.SECONDS_MAX}
+_SILENCE: Final = _meanings(
+    silent="The servers and zones that are out of contact.",
+    as_of="The oldest last contact with those.",
+)
+_COMPLETENESS: Final = _SILENCE | _meanings(
+    complete="False if `silent` or `missing` names any, or clients may yet return after a restart.",
+    missing="The shards that have not answered, and so are left out.",
+)
+_NEXT: Final = _meanings(next="The parameter `page` for the next page; null on the last.")
 
-#: What the fields of a body must meet, beyond their types.
+#: What the fields of a body mean and must meet, beyond their types.
 FIELDS: Final[dict[type, dict[str, Schema]]] = {
+    TopicAnswer: _SILENCE
+    | _NEXT
+    | _meanings(
+        unreachable="The `ref` of each entry that is in doubt.",
+        resumed="Whether `entries` and `leaves` are the changes since your cursor.",
+        check="If `resumed`: the XOR of all refs. If yours differs, read the room again.",
+    ),
+    Failure: _meanings(
+        target="For a missing permission: the topic in which `action` is forbidden."
+    ),
+    OnlineCount: _COMPLETENESS,
+    **dict.fromkeys((OnlinePage, RoomsPage, TriggersPage), _COMPLETENESS | _NEXT),
     http_bodies.PresenceBody: {**_PRESENCE, "profile": _details(limits.PROFILE_BYTES_MAX)},
     http_bodies.HeartbeatBody: {**_PRESENCE, "session": ID},
     http_bodies.IntentChangeBody: _TEXTS,
@@ -99,11 +132,19 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         "status": {"enum": ["online", *(status.value for status in IntentStatus)]},
         **_END,
     },
-    http_bodies.ActivityBody: {**_END, "data": _details(limits.ACTIVITY_BYTES_MAX)},
+    http_bodies.ActivityBody: {
+        **_END,
+        "data": _details(limits.ACTIVITY_BYTES_MAX),
+        **_meanings(offline="Whether it also shows while the user is offline or invisible."),
+    },
     http_bodies.TriggerBody: {
         "user": ID,
         "room": ROOM,
-        "after": {**_SPAN, "description": f"From 3500ms to {limits.TRIGGER_AFTER_MS_MAX}ms."},
+        "after": {
+            **_SPAN,
+            "description": "How long the absence must last: "
+            f"from 3500ms to {limits.TRIGGER_AFTER_MS_MAX}ms.",
+        },
     },
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
     http_bodies.RevocationBody: {
