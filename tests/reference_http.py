@@ -37,7 +37,8 @@ def _type(schema, named):
     if "anyOf" in schema:
         kind = " or ".join(_type(one, named) for one in schema["anyOf"])
     elif "items" in schema:
-        return " of ".join(["list", *_bounds(schema), _type(schema["items"], named)])
+        size = "".join(f" ({bound})" for bound in _bounds(schema))
+        return f"list{size} of {_type(schema['items'], named)}"
     elif "properties" in schema:
         fields = (f"`{name}`: {_type(one, named)}" for name, one in schema["properties"].items())
         kind = f"{{{', '.join(fields)}}}"
@@ -110,7 +111,8 @@ def http_page(table):
     """Yield the paragraphs. `table` lays out a header and its rows."""
     api, named = document(), ["Failure"]
     routes = {
-        f"{method.upper()} {path}": route
+        # Sites differ in the anchor of a heading that ends with its only slash.
+        f"{method.upper()} {'/ (the page)' if path == '/' else path}": route
         for path, methods in api["paths"].items()
         for method, route in methods.items()
         if method != "options"
