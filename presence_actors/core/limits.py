@@ -216,7 +216,8 @@ ISSUER_AHEAD_MS_MAX: Final = 10_000
 PERMISSION_MS_MAX: Final = 30 * 24 * 3_600_000
 #: A session's permits for one room or user. Beyond: the earlier one that expires first is dropped.
 PERMITS_PER_TOPIC_MAX: Final = 4
-#: Rooms and users that the permits of one session name. Beyond: `too_many`.
+#: Rooms and users that the permits of one session name. Beyond: the oldest that are not in use are
+#: dropped, and need a permit again. If that makes too little space: `too_many`.
 PERMITTED_TOPICS_MAX: Final = 5_000
 #: Watchers from which one user is hidden. Beyond: `too_many`.
 BLOCKS_PER_USER_MAX: Final = 10_000

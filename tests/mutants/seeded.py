@@ -1375,6 +1375,14 @@ MUTANTS: Final = (
         "against_blinking",
     ),
     Mutant(
+        "let a new permit displace that of a joined room",
+        "presence_actors/core/gateway/clients/permissions.py",
+        "connection.listening, joined))",
+        "connection.listening))",
+        "tests/unit/core/gateway/clients/test_permissions.py",
+        "displace_only_what_is_not_in_use",
+    ),
+    Mutant(
         "prompt no hidden page",
         "presence_actors/core/gateway/clients/connection.py",
         "if self._lease_ms < _THROTTLED_MS:",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
@@ -31,6 +32,8 @@ __all__ = ["TOKEN_REVOKED", "Credentials", "Revocations"]
 
 
 _NO_PERMITS: Final[Mapping[str, Sequence[Permit]]] = MappingProxyType({})
+#: Finding the unused topics visits all in use. So drop at least this many, to do that seldom.
+_DROPPED_AT_ONCE: Final = PERMITTED_TOPICS_MAX // 10
 
 
 class Credentials:
@@ -41,7 +44,7 @@ class Credentials:
     def __init__(self, identity: Identity, wall: WallMs, permits: Iterable[Permit] = ()) -> None:
         self.identity = identity
         self.issued = wall if identity.issued is None else identity.issued
-        #: {topic without namespace: its permits, in the order in which they were shown}.
+        #: {topic without namespace: its permits}. Both are in the order in which they were shown.
         self._permits = _NO_PERMITS
         for permit in permits:
             self.add(permit)
@@ -55,17 +58,29 @@ class Credentials:
         """Return whether a permit was issued to the token's user."""
         return (permit.namespace, permit.user) == (self.identity.namespace, self.identity.user)
 
-    def add(self, permit: Permit) -> bool:
-        """Keep a permit. Return False if it is another user's or exceeds the limit of topics."""
-        topics = dict.fromkeys(permit.grants.topics())
-        fresh = sum(topic not in self._permits for topic in topics)
-        if not self.is_for(permit) or len(self._permits) + fresh > PERMITTED_TOPICS_MAX:
+    def add(self, permit: Permit, in_use: Callable[[], Iterable[str]] | None = None) -> bool:
+        """Keep a permit. Return False if it is another user's or exceeds the limit of topics.
+
+        At the limit, it displaces the topics that were shown longest ago and are not `in_use`.
+        Without that function, all topics count as in use.
+        """
+        if not self.is_for(permit):
             return False
+        topics = dict.fromkeys(permit.grants.topics())
         permits = self._permits = self._permits if isinstance(self._permits, dict) else {}
+        excess = len(permits) + sum(topic not in permits for topic in topics) - PERMITTED_TOPICS_MAX
+        if excess > 0:
+            needed = {*topics, *(permits if in_use is None else in_use())}
+            unused = (topic for topic in permits if topic not in needed)
+            dropped = [*islice(unused, max(excess, _DROPPED_AT_ONCE))]
+            if len(dropped) < excess:
+                return False
+            for topic in dropped:
+                del permits[topic]
         # Topics with the same permits share their list, so each list is compared only once.
         replaced: dict[int, tuple[Sequence[Permit], Sequence[Permit]]] = {}
         for topic in topics:
-            old = permits.get(topic, ())
+            old = permits.pop(topic, ())
             if id(old) not in replaced:
                 others = [one for one in old if one != permit]
                 if len(others) >= PERMITS_PER_TOPIC_MAX:

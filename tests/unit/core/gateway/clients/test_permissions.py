@@ -90,6 +90,43 @@ def test_a_permit_of_another_user_or_with_too_many_names_is_refused() -> None:
     assert not is_allowed(stage, alice, FRIEND)
 
 
+def page_of(number: int, size: int = 200) -> list[str]:
+    return [f"{number}-{row}" for row in range(size)]
+
+
+def test_permits_for_ever_more_pages_displace_only_what_is_not_in_use() -> None:
+    stage = AccessStage()
+    alice = stage.opens(token("alice", join=[]))
+    stage.shows(alice, permit("alice", join=["team:a"], watch=["seen", "heard"], users=["bob"]))
+    in_use = [JOIN, FRIEND, Sub(id=1, topics=["room:seen"]), Listen(id=1, topic="room:heard")]
+    assert all(is_allowed(stage, alice, request) for request in in_use)
+    for number in range(30):
+        assert stage.shows(alice, permit("alice", watch=page_of(number))) == Ok(id=1)
+    assert all(is_allowed(stage, alice, request) for request in in_use)
+    pages = [is_allowed(stage, alice, Sub(id=1, topics=[f"room:{n}-0"])) for n in (0, 28, 29)]
+    assert pages == [False, True, True]
+    assert len(lost(stage.passes(9_000), alice)) == 6, "what was kept still expires"
+
+
+def test_a_permit_that_is_shown_again_is_displaced_last() -> None:
+    stage = AccessStage()
+    alice = stage.opens(token("alice", join=[]))
+    for number in (0, 1, 2, 3, 4, 0, 5):
+        stage.shows(alice, permit("alice", watch=page_of(number, 1_000)))
+    pages = [is_allowed(stage, alice, Sub(id=1, topics=[f"room:{n}-0"])) for n in (0, 1, 5)]
+    assert pages == [True, False, True]
+
+
+def test_a_permit_that_does_not_fit_beside_what_is_in_use_displaces_nothing() -> None:
+    stage = AccessStage()
+    alice = stage.opens(token("alice", join=[]))
+    stage.shows(alice, permit("alice", join=["team:a"], users=["bob"]))
+    assert is_allowed(stage, alice, JOIN)
+    too_long = permit("alice", watch=page_of(0, PERMITTED_TOPICS_MAX))
+    assert stage.shows(alice, too_long).code == ErrorCode.TOO_MANY
+    assert is_allowed(stage, alice, FRIEND)
+
+
 def test_a_renewed_token_replaces_the_permissions_and_keeps_the_permits() -> None:
     stage = AccessStage()
     alice = in_team(stage, stage.opens(token("alice")))
