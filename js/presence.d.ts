@@ -43,7 +43,10 @@ export interface Entry<M = Meta> {
   profile_at?: number
 }
 
-/** Return the newest profile among a user's devices, which differ for a while after a rename. */
+/**
+ * Return the newest profile among a user's devices, which differ for a while after a rename. A token
+ * that repeats its device's profile is not newer, so it does not undo a rename on another device.
+ */
 export function profileOf(devices: readonly Entry<unknown>[] | undefined): Profile | undefined
 
 /** The user ids in [`start`, `end`), in code point order. Either bound may be omitted. */
@@ -52,7 +55,14 @@ export interface KeyRange {
   end?: string
 }
 
-/** What a token or permit function returns: the text, or a `Response` of `fetch` with it as body. */
+/**
+ * What a token or permit function returns: the text, or a `Response` of `fetch` with it as body.
+ *
+ * The function has *failed*, and is called again, if it throws, takes over 10 s, returns the status
+ * 408, 429 or 5xx, an expired permit, or text that is no credential: none, HTML, JSON, or no JWT
+ * after a JWT. The waits grow from about a second to about a minute. For a permit, another 4xx
+ * status or `LoggedOut` is a *refusal*, and final.
+ */
 export type Credential = string | { ok: boolean; status: number; text(): Promise<string> }
 
 export interface PermitOption {
@@ -64,7 +74,8 @@ export interface PermitOption {
   permit?: string | (() => Credential | Promise<Credential>)
   /**
    * Keep the room or the users even if the function fails at first, and ask it once more after a
-   * revocation. `add` then resolves at once, and a refused user affects no other. Default: false.
+   * revocation, since another role may still let the user in. `ready` then waits for the permit,
+   * and `add` resolves at once. Default: false.
    */
   retry?: boolean
 }
@@ -190,7 +201,10 @@ export interface Typing {
   stop(): Promise<boolean>
 }
 
-/** A room that this client has joined or only observes. Handlers receive only net changes. */
+/**
+ * A room that this client has joined or only observes. Handlers receive only net changes, and run
+ * after all changes that arrived together are applied.
+ */
 export interface Room<M = Meta> {
   readonly topic: string
   /** Every device in the room, by its `ref`. */
@@ -217,6 +231,7 @@ export interface Room<M = Meta> {
   onLeave(handler: (event: LeaveEvent<M>) => void): Stop
   /** Fires after the first sync and after each batch of changes. Use it to render the room. */
   onSync(handler: (room: Room<M>) => void): Stop
+  /** Fires when `view` changes. After a lost connection it waits 5 s, and a quick reconnect fires nothing. */
   onView(handler: (view: View) => void): Stop
   onCount(handler: (count: Count) => void): Stop
   /** Like `Client.onRefused`, but only for joining and watching this room. */
@@ -247,6 +262,7 @@ export interface Watch {
   readonly users: ReadonlySet<string>
   readonly statuses: Map<string, Status>
   onStatus(handler: (event: StatusEvent) => void): Stop
+  /** Rejects if a user is refused. The others are watched all the same, unless their permit has failed. */
   add(users: string[], options?: PermitOption): Promise<unknown>
   /** Stop watching these users. Names that are not in this watch are ignored. */
   remove(users: string | string[]): void
@@ -265,7 +281,8 @@ export interface Activities {
 export interface Options {
   /**
    * Identifies the user. A function is called for each connection, and before a token expires. It
-   * ends the client with `LoggedOut`, or with a `Response` that has the status 401.
+   * ends the client with `LoggedOut`, or with a `Response` that has the status 401. If it fails or
+   * takes over 2 s at a reconnect, the client uses the last token, and shows a late one afterwards.
    */
   token: string | (() => Credential | Promise<Credential>)
   /** The kind of device. Default: `web`. */
@@ -276,7 +293,7 @@ export interface Options {
   lifecycle?: boolean
   /**
    * How long rooms keep a page that has closed or reloads. Default, and at most: the grace period.
-   * The user's status always keeps the whole grace period.
+   * The user's status always keeps the whole grace period. A slower reload is a leave and a join.
    */
   roomLingerMs?: number
   /** Whether input in the page is activity, and 60 s of being hidden is `away`. Default: false. */
@@ -288,7 +305,9 @@ export interface Options {
   }
   /**
    * With `leave`, the client has no connection in the background, and the device leaves after the
-   * grace period. Without `appState`, a hidden page is in the background. Default: `away`.
+   * grace period. Meanwhile `onLink` reports `lost`, and calls wait. An app that starts there
+   * connects when it is first shown. Without `appState`, a hidden page is in the background.
+   * Default: `away`.
    */
   background?: "away" | "leave"
   /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
@@ -324,12 +343,18 @@ export interface Client {
   setToken(token: Options["token"]): void
   /**
    * Call the token function and all permit functions now, as after a change of the profile. Resolves
-   * when a gateway has accepted their results. A failure rejects, and the session goes on.
+   * when a gateway has accepted their results. Otherwise the session goes on, and it rejects with
+   * `unavailable` if a function fails, `unauthorized` or `token_expired` if the token is refused,
+   * `forbidden` if a permit is, or `rate_limited`.
    */
   refresh(): Promise<void>
   /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
-  /** Report that the user is at this device, which postpones `away`. Sends once a minute at most. */
+  /**
+   * Report that the user is at this device, which postpones `away`. Sends once a minute at most.
+   * Call it for input that the option `activity` cannot see: in an iframe, such as that of a
+   * rich-text editor, or in React Native from the root view's `onTouchStart`.
+   */
   noteActivity(): void
   /** Replace the user's whole intent. Any other `status`, or none, ends `invisible`. */
   setIntent(intent?: {
@@ -353,5 +378,8 @@ export interface Client {
   close(): void
 }
 
-/** Return a client of these gateways. It connects at once, and reconnects until it is closed. */
+/**
+ * Return a client of these gateways. It connects at once, and reconnects until it is closed.
+ * A call whose frame would exceed 65,536 bytes fails with `too_big`, and is not sent.
+ */
 export function connect(urls: string | string[], options: Options): Client

@@ -280,7 +280,8 @@ class Room extends Emitter {
   #view = COMPLETE
   /** Overrides `#view` while no gateway confirms the local state. */
   #staleView
-  #publishedView = COMPLETE
+  /** The view that the handlers got last. The first is always told, whatever it is. */
+  #publishedView = {}
   /** The refs of the entries for which only an earlier gateway has vouched. */
   #unconfirmed = new Set()
   entries = new Map()
@@ -382,6 +383,7 @@ class Room extends Emitter {
     this._unsync()
     this.#counted = undefined
     this.#change([...this.entries.values()], [])
+    this._publishView()
   }
 
   /** Empty the room until a permit opens it again. It must not look complete meanwhile. */
@@ -389,7 +391,6 @@ class Room extends Emitter {
     this.cursor = this.#staleView = undefined
     this.#wasSynced = false
     this._clear()
-    this._publishView()
   }
 
   _unsync() {
@@ -436,6 +437,7 @@ class Room extends Emitter {
     if (this.keys) return
     this.#counted = { users, devices }
     if (this._countsOnly) this.#noteSynced()
+    else if (!this.#staleView) this._publishView()
     this.#publishCount()
   }
 
@@ -540,12 +542,21 @@ class Watch extends Emitter {
     if (options?.retry) return this.#keep(fresh)
     const asked = inParts(fresh).map((part) =>
       this.#client._request({ type: "sub", users: part }).catch((error) => {
-        // Drop them. Otherwise a restated `sub` would also fail for the other users in it.
-        for (const user of part) this.users.delete(user)
+        this.#sortOut(part, error)
         throw error
       }),
     )
     return Promise.all(asked)
+  }
+
+  /** One user fails a whole `sub`, so ask again for the others. Without their permit, all fail. */
+  #sortOut(users, { code, target }) {
+    const named = userOf(target)
+    if (named && !this.#client._permits.errorOf(target)) {
+      this._refuse(named, { code })
+      this.#client._subUsers(users.filter((user) => user !== named))
+    } else if (INVALID.includes(code) && users.length > 1) this.#client._subUsers(users, Math.ceil(users.length / 2))
+    else for (const user of users) this.users.delete(user)
   }
 
   /** Make users standing state at once. Those that another watch has loaded need no request. */

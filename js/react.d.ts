@@ -45,7 +45,11 @@ export interface PresenceState {
 export function usePresence(): PresenceState
 
 export interface RoomOptions<M = Meta, G = M> extends PermitOption {
-  /** Join with this meta. Without one, the hook only watches. Metas merge by top-level key. */
+  /**
+   * Join with this meta. Without one, the hook only watches. The metas of several hooks merge by
+   * top-level key, and the hook that mounted last wins. Keep `Date.now()` out of it: a field that
+   * changes in every render gets a warning, and is then sent only along with other changes.
+   */
   meta?: GivenMeta<M, G>
 }
 
@@ -54,7 +58,10 @@ export interface RoomState<M = Meta> {
   readonly users: ReadonlyMap<string, readonly Entry<M>[]>
   /** `starting` until the room has loaded. */
   readonly view: View
-  /** Why joining or watching was refused. */
+  /**
+   * Why joining or watching was refused. The hook tries again when its `meta`, its permit string or
+   * the token changes, and when another hook mounts for the room.
+   */
   readonly error: PresenceError | undefined
   /** Change fields of this device's meta. They last until `meta` changes the same top-level key. */
   readonly patch: Room<M>["patch"]
@@ -83,6 +90,7 @@ export interface StatusesState {
   readonly error: PresenceError | undefined
 }
 
+/** Watch users. One hook for each row of a long list renders only the row that changes. */
 export function useStatuses(users: readonly Name[] | null | undefined, options?: PermitOption): StatusesState
 
 export interface ActivityState {
@@ -90,7 +98,7 @@ export interface ActivityState {
   readonly error: PresenceError | undefined
 }
 
-/** Show an activity of this device while the component is mounted and has data for it. */
+/** Show an activity of this device while the component is mounted and has data for it. The last to mount wins. */
 export function useActivity<G = Meta>(name: string, data: GivenMeta<Meta, G> | null | undefined | false): ActivityState
 
 export interface TypingState {

@@ -24,8 +24,8 @@ import { connect } from "./presence.js"
 
 /** How long an unmounted holder still counts, so that a remount sends nothing. */
 const LINGER_MS = 250
-/** With more users none linger. Otherwise one list and the next could exceed the gateway's limit. */
-const LINGERING_USERS_MAX = 1_000
+/** With more users or rooms none linger. Otherwise one list and the next could exceed the gateway's limit. */
+const LINGERING_MAX = 1_000
 /** The topics of the holders that have no room. */
 const USERS = "users"
 const ACTIVITIES = "activities"
@@ -210,7 +210,7 @@ class SharedWatch {
   }
 
   sync(all) {
-    const isLarge = new Set(all.flatMap(({ users }) => users)).size > LINGERING_USERS_MAX
+    const isLarge = new Set(all.flatMap(({ users }) => users)).size > LINGERING_MAX
     const holders = isLarge ? all.filter(({ onChange }) => onChange) : all
     this.#holders = grouped(holders, ({ users }) => users)
     for (const known of [this.statuses, this.errors]) {
@@ -417,6 +417,7 @@ class Hub {
     if (!this.#unsynced.size) return
     const all = new Set([...this.#holders.values()].flatMap((holders) => [...holders]))
     for (const topic of shareSources([...all]).flatMap(topicsOf)) this.#unsynced.add(topic)
+    if (this.#holders.size > LINGERING_MAX) this.#leaveLingering()
     for (const topic of this.#unsynced) {
       this.#unsynced.delete(topic)
       if (!this.client || this.error || topic === LINK) continue
@@ -426,11 +427,22 @@ class Hub {
       else if (holders.length) {
         if (!this.rooms.has(topic)) this.rooms.set(topic, new SharedRoom(this, topic))
         this.rooms.get(topic).sync(holders)
-      } else {
-        this.rooms.get(topic)?.room.leave().catch(() => {})
-        this.rooms.delete(topic)
-      }
+      } else this.#leave(topic)
     }
+  }
+
+  /** Make space before anything new is asked for. A joined room stays, since others would see it go. */
+  #leaveLingering() {
+    for (const [topic, { room }] of this.rooms) {
+      if (room.meta || [...(this.#holders.get(topic) ?? [])].some(({ onChange }) => onChange)) continue
+      this.#unsynced.delete(topic)
+      this.#leave(topic)
+    }
+  }
+
+  #leave(topic) {
+    this.rooms.get(topic)?.room.leave().catch(() => {})
+    this.rooms.delete(topic)
   }
 
   notify(topic) {

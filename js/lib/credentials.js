@@ -1,6 +1,6 @@
 // Tokens and permits: when the client asks the application for one, and when it asks again.
 //
-// A function that throws, hangs or answers with a server's error has *failed*, and is asked again
+// A function that throws, hangs or answers with an error page has *failed*, and is asked again
 // with backoff. A *refusal* is an answer, and asking again would not change it.
 
 import { LoggedOut, PresenceError, deferred, isTemporary } from "./errors.js"
@@ -34,6 +34,21 @@ export const LATE = Symbol("late")
 /** The application's backend has answered that there is no such credential for this user. */
 class Denied extends Error {}
 
+/** The functions that have returned a JWT. Those of a test may return any placeholder instead. */
+const signing = new WeakSet()
+
+/**
+ * Throw for what a proxy or a wrong route sends: no text, HTML, JSON, or no JWT after a JWT.
+ * A gateway would refuse it, and the credential that still works would be lost.
+ * @param {Function} source
+ * @param {string} text
+ */
+const plausible = (source, text) => {
+  if (claimsOf(text)) signing.add(source)
+  else if (signing.has(source) || /^\s*([<{]|$)/.test(text)) throw new Error("the function returned no JWT")
+  return text
+}
+
 /**
  * Call a token or permit function, which may return a `Response` of `fetch`.
  * @param {Exclude<Source, string>} source
@@ -41,10 +56,11 @@ class Denied extends Error {}
  */
 const fetchText = async (source) => {
   const answer = await source()
-  if (typeof answer === "string" || answer === undefined || answer === null) return answer
+  if (answer === undefined || answer === null) return answer
+  if (typeof answer === "string") return plausible(source, answer)
   if (typeof answer.text !== "function") throw new Error("the function returned no string")
   const { ok, status } = answer
-  if (ok) return answer.text()
+  if (ok) return plausible(source, await answer.text())
   if (status === 401) throw new LoggedOut()
   const isDenied = status >= 400 && status < 500 && status !== 408 && status !== 429
   throw new (isDenied ? Denied : Error)(`HTTP ${status}`)
@@ -153,7 +169,7 @@ export class Tokens {
       if (!this.#last || error instanceof Denied) throw error
       return this.#last
     })
-    return token === LATE ? this.#last || LATE : token
+    return token === LATE ? this.#last || LATE : (token ?? this.#last)
   }
 
   /**
@@ -282,7 +298,7 @@ export class Tokens {
     if (typeof this.#source !== "function") return this.#source
     try {
       const text = await fetchText(this.#source)
-      // An error page would make the hello invalid, and that ends the session.
+      // So long a text would make the hello invalid, and that ends the session.
       if (text && text.length > TOKEN_LENGTH_MAX) {
         throw new Error(`it has ${text.length} characters; at most ${TOKEN_LENGTH_MAX} are allowed`)
       }

@@ -10,6 +10,7 @@ import { AppState, WELCOME, entry } from "./peer.mjs"
 const { cases } = JSON.parse(readFileSync(new URL("../../tests/client_cases.json", import.meta.url)))
 const CLOSED = ["room:closed", "user:ben"]
 const STEP_MS = 100
+const PAGE = "<h1>502 Bad Gateway</h1>"
 
 const settled = () => new Promise(setImmediate)
 const permitOf = (opens) => `h.${btoa(JSON.stringify({ opens, exp: Date.now() / 1000 + 60 }))}.s`
@@ -17,6 +18,7 @@ const BACKENDS = {
   works: () => permitOf(CLOSED),
   opens_nothing: () => permitOf([]),
   fails: () => Promise.reject(new Error("down")),
+  page: () => PAGE,
   hangs: () => new Promise(() => {}),
   logged_out: () => Promise.reject(new LoggedOut()),
 }
@@ -69,6 +71,7 @@ const socketsOf = (gateway) =>
       if (type === "activity" && gateway.activities === "silent") return
       if (type === "activity" && gateway.activities !== "ok") return refuse({ code: gateway.activities, retry_after_ms: 20_000 })
       const isValid = ({ exp }) => exp * 1000 > Date.now()
+      if (permit === PAGE) return refuse()
       if (permit) this.permits.push(JSON.parse(atob(permit.split(".")[1])))
       if (permit && !isValid(this.permits.at(-1))) return refuse()
       const isChecked = ["set", "sub", "listen"].includes(type)
@@ -96,6 +99,7 @@ const play = async (steps, mock) => {
   const token = () => {
     const text = `t${(tokens += 1)}`
     if (tokenMs === "fails") throw new Error("down")
+    if (tokenMs === "page") return PAGE
     return tokenMs === 0 ? text : new Promise((resolve) => tokenMs && setTimeout(resolve, tokenMs, text))
   }
   const client = connect("ws://one", { token, ...options })

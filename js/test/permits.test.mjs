@@ -293,3 +293,40 @@ test("a permit that expires on its way, or before the request that needs it, is 
   }
   assert.deepEqual(peer.said()[0].users, ["bob"])
 })
+
+test("a list with a forbidden or an invalid name reports that one, and keeps the others", async () => {
+  const peer = new Peer()
+  await peer.stand(QUIET)
+  const [watch, heard] = [peer.client.watch([]), []]
+  watch.onStatus(({ user, status }) => heard.push(`${user} ${status.reason}`))
+  const rejected = assert.rejects(watch.add(["bob", "carol"]), { target: "user:bob" })
+  await refuse(peer)
+  await Promise.all([rejected, accept(peer)])
+  watch.add(["much too long", "dave"]).catch(() => {})
+  await peer.tell({ type: "err", code: "too_long", message: "no", id: peer.said()[0].id })
+  const [long, dave] = peer.said()
+  await peer.tell({ type: "err", code: "too_long", message: "no", id: long.id }, { type: "ok", id: dave.id })
+  assert.deepEqual([[...watch.users], heard], [["carol", "dave"], ["bob forbidden", "much too long too_long"]])
+})
+
+test("whatever could be a token is shown as it is, and for other texts the function is blamed", async () => {
+  for (const text of ["dev:Ann <Lee>", "dev-server:my app", "a placeholder", `${permitFor(100)}\n`]) {
+    assert.equal((await new Peer("ws://one", { token: () => text }).open()).token, text)
+  }
+  for (const text of ["<h1>502</h1>", '{"token":"a.b.c"}', "", "\n"]) {
+    const peer = new Peer("ws://one", { token: () => new Response(text) })
+    const lost = new Promise((resolve) => peer.client.onLink(resolve))
+    peer.socket.send = () => peer.lose(1006, "it was sent")
+    peer.socket.onopen()
+    assert.match((await lost).reason, /^no token: the function returned/)
+  }
+})
+
+test("plain words from a function that has given a JWT are a failure, and its permit stays", async () => {
+  const { peer, permit } = await joined()
+  permit.mock.mockImplementationOnce(() => "Bad Gateway")
+  await peer.pass(85_000)
+  assert.deepEqual([permit.mock.callCount(), peer.said()], [2, []])
+  await peer.pass(1_250)
+  assert.deepEqual(types(peer.said()), ["permit"])
+})

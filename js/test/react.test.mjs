@@ -398,6 +398,30 @@ test("200 rooms load in a few frames with one permit, stay live, and change by t
   await eventually(() => assert.deepEqual(changes(), ["sub room:t200", "unsub room:t0"]))
 })
 
+test("a long list makes way for the next at once, so that both never count against the limit", async () => {
+  const gateway = new FakeGateway()
+  const [watched, sizes] = [new Set(), []]
+  class Counting extends gateway.options.WebSocket {
+    send(text) {
+      const { type, topics = [] } = JSON.parse(text)
+      for (const topic of topics) watched[type === "sub" ? "add" : "delete"](topic)
+      sizes.push(watched.size)
+      super.send(text)
+    }
+  }
+  const Page = ({ number }) => {
+    const { rooms } = useRooms(Array.from({ length: 600 }, (_, row) => `${number}-${row}`))
+    return h("p", { "data-testid": "page" }, `${number} ${rooms.get(`${number}-599`).view.quality}`)
+  }
+  const page = (number) => h(PresenceProvider, { ...gateway.options, WebSocket: Counting }, h(Page, { number }))
+  const { rerender } = render(page(0))
+  for (const number of [0, 1, 0]) {
+    rerender(page(number))
+    await shows("page", `${number} complete`)
+  }
+  assert.deepEqual([Math.max(...sizes), watched.has("room:0-599")], [600, true])
+})
+
 test("a forbidden room in a list has its own error, and a hook that joins a listed room keeps it", async () => {
   const names = ["l0", "l1", "l2", "l3", "l4", "closed", "l5", null, "room:l5"]
   let state

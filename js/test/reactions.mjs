@@ -9,7 +9,7 @@ import { LoggedOut, connect } from "../presence.js"
 const endOf = ([url, hasFunction, answer]) => {
   let calls = 0
   const token = () => {
-    if (++calls !== 2) return `ann ${calls}`
+    if (++calls !== 2) return `ann-${calls}`
     if (answer === "fail") throw new Error("down")
     if (answer === "log out") throw new LoggedOut()
     return answer === "hang" ? new Promise(() => {}) : answer

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
@@ -37,6 +38,8 @@ __all__ = [
 PermitSource = str | Callable[[], str | Awaitable[str]]
 
 _FETCH_S: Final = 10.0
+#: One word that is neither HTML nor JSON, or a `dev:` name, which may be anything.
+_PLAUSIBLE: Final = re.compile(r"dev(-server)?:|\s*[^\s<{]+\s*\Z")
 
 
 def checked(message: ClientMessage) -> ClientMessage:
@@ -84,10 +87,23 @@ def string_of(name: object, what: str) -> str:
     return str.__str__(name)  # msgspec refuses a subclass, such as Django's `SafeString`.
 
 
+def _check_fetched(text: object) -> None:
+    """Raise `UsageError` for what a proxy or a wrong route sends in place of a credential.
+
+    A gateway would refuse it, and the credential that still works would be lost.
+    """
+    if not (isinstance(text, str) and _PLAUSIBLE.match(text)):
+        raise UsageError(
+            "the function returned something other than a token or permit, such as HTML or JSON",
+            remedy="return only its text, and raise an exception if the request has failed",
+        )
+
+
 async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:
     """Fetch a token from the application's function. Raise `UsageError` if it is malformed."""
     token = get_token()
     token = await token if inspect.isawaitable(token) else token
+    _check_fetched(token)
     checked(Hello(token=token))
     return token
 
@@ -96,7 +112,7 @@ async def text_of(source: PermitSource) -> str:
     """Return the permit of a source. An exception of the application's function passes through.
 
     Raises:
-        UsageError: The permit is not a string, or does not fit into a frame.
+        UsageError: The result is no permit, or does not fit into a frame.
         Unavailable: The function did not return in time.
     """
     text = source() if callable(source) else source
@@ -107,6 +123,8 @@ async def text_of(source: PermitSource) -> str:
             raise Unavailable(what="no permit in time", where="the permit function") from error
     if not text or not isinstance(text, str):
         raise UsageError("the permit is empty or not a string")
+    if callable(source):
+        _check_fetched(text)
     checked(ShowPermit(permit=text))
     return text
 

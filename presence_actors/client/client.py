@@ -425,15 +425,23 @@ class PresenceClient:
         return await self._watched_room(topic, key_range, counts=counts)
 
     async def watch(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Watch:
-        """Watch users, independent of rooms, and wait for the status of each."""
+        """Watch users, independent of rooms, and wait for the status of each.
+
+        A forbidden user is left out, and the watch gets an `unknown` status for her with the reason
+        ``forbidden``. `permit` is as for `join`.
+
+        Raises:
+            UsageError: A name or the permit is invalid, or all of the users are forbidden.
+        """
         watch = Watch(self)
         self._watches.append(watch)
         try:
-            await self.watch_more(watch, users, permit)
+            refusals = await self._add_users(watch, users, permit)
         except BaseException:
             self._watches.remove(watch)
             raise
         watch.stream.clear()
+        self._leave_out(watch, refusals)
         return watch
 
     async def set_status(self, status: str) -> None:
@@ -552,6 +560,12 @@ class PresenceClient:
         await self._request("permit", offer)
 
     async def _request(self, what: str, event: AppAsked | RefreshAsked | PermitOffered) -> Ok:
+        answer = await self._answer(what, event)
+        if isinstance(answer, Err):
+            raise self._refusal(answer, what)
+        return answer
+
+    async def _answer(self, what: str, event: AppAsked | RefreshAsked | PermitOffered) -> Ok | Err:
         if self._host.stopped:
             raise self._error or UsageError(
                 "the client is closed", remedy="use it within `async with connect(...)`"
@@ -561,7 +575,7 @@ class PresenceClient:
         try:
             self._host.post(event)
             async with asyncio.timeout(self._request_timeout_s):
-                answer = await future
+                return await future
         except TimeoutError as error:
             raise Unavailable(
                 what=f"{what} got no response within {self._request_timeout_s:g} s",
@@ -569,14 +583,17 @@ class PresenceClient:
             ) from error
         finally:
             self._pending.pop(event.request, None)
-        if isinstance(answer, Err):
-            raise self._refusal(answer, what)
-        return answer
 
     async def watch_more(
         self, watch: Watch, users: Iterable[str], permit: PermitSource | None = None
     ) -> None:
         """Add users to `watch`, and wait for the status of each."""
+        self._leave_out(watch, await self._add_users(watch, users, permit))
+
+    async def _add_users(
+        self, watch: Watch, users: Iterable[str], permit: PermitSource | None
+    ) -> dict[str, Err]:
+        """Subscribe to users, and return the refusal of each new one that is forbidden."""
         names = _names_of(users)
         await self._offer(permit, [USER + name for name in names], id(watch))
         fresh = [name for name in dict.fromkeys(names) if not watch.has(name)]
@@ -585,11 +602,18 @@ class PresenceClient:
         watch.include(fresh)
         for name in fresh:
             self._watches_of.setdefault(name, []).append(watch)
+        refusals: dict[str, Err] = {}
         try:
             for part in in_parts(names):
-                await self._subs.run(self._subscribe, part)
+                try:
+                    await self._subs.run(self._subscribe, part)
+                except UsageError:
+                    refusals |= await self._subscribe_allowed(part)
+            allowed = [name for name in names if name not in refusals]
+            if refusals and not allowed:
+                raise self._refusal(refusals[names[0]], "sub")  # noqa: TRY301  # undone below
             await self._until(
-                lambda: all(map(self.machine.status, filter(watch.has, names))),
+                lambda: all(map(self.machine.status, filter(watch.has, allowed))),
                 self._request_timeout_s,
                 "the status of every watched user",
             )
@@ -597,6 +621,33 @@ class PresenceClient:
             watch.exclude(fresh)
             self._post(*self._release(watch, fresh))
             raise
+        return {name: refusals[name] for name in fresh if name in refusals and watch.has(name)}
+
+    async def _subscribe_allowed(self, users: list[str]) -> dict[str, Err]:
+        """One user fails a whole `sub`. Repeat it without each such user, and return them."""
+        refusals: dict[str, Err] = {}
+        while wanted := [one for one in users if one in self._watches_of and one not in refusals]:
+            answer = await self._answer("sub", AppAsked(next(self._request_ids), Sub(users=wanted)))
+            if isinstance(answer, Ok):
+                break
+            if (user := (answer.topic or "").removeprefix(USER)) not in wanted:
+                raise self._refusal(answer, "sub")
+            refusals[user] = answer
+        return refusals
+
+    def _leave_out(self, watch: Watch, refusals: dict[str, Err]) -> None:
+        for user, error in refusals.items():
+            for stream in list(self._streams):
+                stream.put(
+                    Refused(USER + user, error.code.value, error.message, Action.WATCH.value)
+                )
+            self._drop_user(watch, user, error.code.value)
+
+    def _drop_user(self, watch: Watch, user: str, reason: str) -> None:
+        """Take a user out of a watch, since the gateway does not show her."""
+        watch.exclude([user])
+        self._release(watch, [user])
+        watch.stream.put(Status(user=user, status=UserStatus.UNKNOWN, reason=reason))
 
     async def _subscribe(self, users: list[str]) -> None:
         if wanted := [user for user in users if user in self._watches_of]:
@@ -766,9 +817,7 @@ class PresenceClient:
         user = refused.topic.removeprefix(USER)
         if refused.topic.startswith(USER) and not refused.retrying:
             for watch in list(self._watches_of.get(user, ())):
-                watch.exclude([user])
-                self._release(watch, [user])
-                watch.stream.put(Status(user=user, status=UserStatus.UNKNOWN, reason=refused.code))
+                self._drop_user(watch, user, refused.code)
 
     def _on_ended(self, code: int, reason: str) -> None:
         if self._is_closing:

@@ -230,7 +230,7 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """The gateway has ended or refused a room or user that was previously allowed.
+    """The gateway has refused a user in a list, or a room or user that was allowed before.
 
     If a permission has ended, `action` names it: after `join` the device is out of the room, and
     after `watch` the client gets no more events of the topic. After `listen` only the room's

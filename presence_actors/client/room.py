@@ -122,7 +122,7 @@ class Room:
 
     @property
     def typists(self) -> list[str]:
-        """The other users that are typing. Empty unless this client listens."""
+        """Up to 100 other users that are typing. Empty unless this client listens."""
         return list(self._session.machine.typists(self.topic))
 
     async def listen(self) -> None:
@@ -163,7 +163,10 @@ class Room:
         await self._session.ask(message, throttle_ms=throttle_ms)
 
     async def keystroke(self) -> None:
-        """Show this user as typing. Call it for every key; like a throttle, it does not wait."""
+        """Show this user as typing for 5 s. Call it for every key; it sends once in 3 s.
+
+        Like a throttled `send`, it does not wait, and a missing permission is the event `Refused`.
+        """
         self._require_open()
         await self._session.ask(typing_message(self.topic, is_typing=True))
 
@@ -239,7 +242,7 @@ class Watch:
             self._users.pop(user, None)
 
     async def add(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Self:
-        """Start watching additional users."""
+        """Watch additional users. Forbidden ones are left out, as by `PresenceClient.watch`."""
         await self._session.watch_more(self, users, permit)
         return self
 

@@ -21,6 +21,7 @@ from presence_actors.errors import Unavailable
 
 CASES = json.loads((Path(__file__).parents[2] / "client_cases.json").read_text())["cases"]
 CLOSED = ["room:closed", "user:ben"]
+PAGE = "<h1>502 Bad Gateway</h1>"
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -123,6 +124,8 @@ class Gateway(Connector):
             self._greet(frame)
         elif frame["type"] == "ping":
             self.tell(type="pong", t=frame.get("t"), server_ms=server_ms())
+        elif frame.get("permit") == PAGE:
+            self.tell(type="err", id=frame["id"], code="forbidden", message="not valid")
         elif frame["type"] == "permit":
             claims = json.loads(base64.urlsafe_b64decode(frame["permit"].split(".")[1]))
             if claims["exp"] * 1_000 <= server_ms():
@@ -170,6 +173,8 @@ class Backend:
             await asyncio.Event().wait()
         if self.mode in ("fails", "logged_out"):
             raise OSError("503") if self.mode == "fails" else LoggedOut()
+        if self.mode == "page":
+            return PAGE
         claims = {"exp": server_ms() // 1_000 + 60, "opens": CLOSED * (self.mode == "works")}
         return f"e30.{base64.urlsafe_b64encode(json.dumps(claims).encode()).decode()}.x"
 
@@ -197,6 +202,8 @@ class Case:
         token = f"t{self.tokens}"
         if self.token_ms == "fails":
             raise OSError("503")
+        if self.token_ms == "page":
+            return PAGE
         await (asyncio.Future() if self.token_ms is None else asyncio.sleep(self.token_ms / 1_000))
         return token
 
@@ -364,6 +371,31 @@ async def test_a_forbidden_or_cancelled_watch_does_not_fail_those_that_began_wit
         await asyncio.wait(others)
         assert [*map(outcome, others)] == ["ok", "failed", "ok"]
         assert case.gateway.accepted == {"sub user:bob", "sub user:cy"}
+
+
+async def test_a_list_tells_of_its_forbidden_user_and_fails_only_if_it_has_no_other(play) -> None:
+    async with Case() as case:
+        events = case.client.events()
+        watch = await case.client.watch(["ann", "ben"])
+        (status,) = iter(watch.stream.take, None)
+        assert (status.user, status.status, status.reason) == ("ben", "unknown", "forbidden")
+        refused = [one.topic for one in iter(events.take, None) if isinstance(one, Refused)]
+        assert (watch.users, refused) == (["ann"], ["user:ben"])
+        with pytest.raises(UsageError, match="sub: no"):
+            await watch.add(["ben"])
+        assert watch.users == ["ann"]
+
+
+@pytest.mark.parametrize("text", ["dev:Ann <Lee>", "dev-server:my app", "opaque", "a.b.c\n"])
+async def test_whatever_could_be_a_token_is_shown_as_it_is(play, text: str) -> None:
+    async with connect("ws://gateway", lambda: text) as client:
+        assert client._connector.hellos[0]["token"] == text
+
+
+@pytest.mark.parametrize("text", [PAGE, "Bad Gateway", '{"token":"a.b.c"}', "", "\n", None])
+async def test_a_function_that_returns_no_token_is_blamed(play, text: str | None) -> None:
+    with pytest.raises(Unavailable, match="no token: the function returned"):
+        await connect("ws://gateway", lambda: text).open()
 
 
 async def test_the_size_of_a_message_counts_in_the_encoding_of_its_connection(play) -> None:

@@ -55,4 +55,4 @@ async def test_a_first_connection_fails_with_the_cause():
         with pytest.raises(LoggedOut, match="logged out"):
             await connect(cluster.urls, logged_out).open()
         with pytest.raises(UsageError, match="refused the token"):
-            await connect(cluster.urls, lambda: "no token", timeout_s=1.5).open()
+            await connect(cluster.urls, lambda: "no.such.token", timeout_s=1.5).open()

@@ -30,14 +30,15 @@ BACK = 4499
 PAGE = "<h1>502 Bad Gateway</h1>"
 #: For each row about the function: what its second call does, or returns.
 ANSWERS = {
-    "The function fails, hangs, or returns no string": ["fail", "hang", {"error": "no"}],
-    "It returns an expired or revoked token, or an error page": [
-        "expired",
-        "revoked",
+    "The function fails, hangs, or returns no token, such as an error page": [
+        "fail",
+        "hang",
+        {"error": "no"},
         PAGE,
-        PAGE * 3_000,
+        "x" * 72_000,
     ],
-    "It returns a token of another user or namespace": ["ben", "ben, at an older gateway"],
+    "It returns an expired or revoked token": ["expired", "revoked"],
+    "It returns a token of another user or namespace": ["ben", "ben-at-an-older-gateway"],
     "It raises `LoggedOut`": ["log out"],
 }
 #: The `err` that a gateway sends before it closes.
@@ -51,7 +52,7 @@ class Case:
     is_open: bool
     has_function: bool
     close: int | None = None
-    answer: object = "ann 2"
+    answer: object = "ann-2"
     refused: list[str] = field(default_factory=list)
     hellos: int = 0
 
@@ -129,7 +130,7 @@ async def end_in_python(url: str, has_function: bool, answer: object) -> int:
 
     async def token() -> object:
         if (call := next(calls)) != 2:
-            return f"ann {call}"
+            return f"ann-{call}"
         if answer == "hang":
             await asyncio.Event().wait()
         if answer in ("fail", "log out"):
