@@ -10,6 +10,9 @@ const OFFLINE_MAX = 12
 const STATS_MS = 1_000
 const STATS_TIMEOUT_MS = 5_000
 const CLOSED_BY_US = 1000
+/** The page's own user, whom the hint in index.html names too. */
+const VIEWER = "presence-page"
+const OPEN_TOKEN = `dev:${VIEWER}`
 // Users in doubt come first, so that a long list cannot hide them.
 const ORDER = ["unreachable", "unknown", "dnd", "online", "away", "offline"]
 const LEAVE_WORDS = {
@@ -29,12 +32,16 @@ const roomNames = (/[?&]rooms=([^&]*)/.exec(location.search)?.[1] ?? "lobby,desi
   .split(",").map(decoded).filter(Boolean)
 const roomName = (topic) => topic.replace(/^room:/, "")
 
-let token = sessionStorage.getItem("presence-token") ?? "dev:viewer"
+let token = sessionStorage.getItem("presence-token") ?? OPEN_TOKEN
 let client = null
 let rooms = []
 /** Rooms that have received their first snapshot. */
 let known = new Set()
+/** Rooms that the token does not open. */
+let refused = new Set()
 let friends = null
+/** The users whose status was asked for, also in vain. */
+let asked = new Set()
 /** Server time minus local time, in ms. */
 let skew = 0
 /** {user: the last status other than unknown or unreachable} */
@@ -214,7 +221,7 @@ function drawRooms() {
     const unreachable = sorted.filter(({ status }) => inDoubt(status)).length
     const head = make("p")
     head.append(userText("b", roomName(topic)), make("span", "count", String(sorted.length - unreachable)))
-    if (view.quality !== "complete") {
+    if (view.quality !== "complete" && !refused.has(room)) {
       head.append(make("span", "doubt", unreachable ? `and ${unreachable} unreachable` : view.quality))
     }
     const faces = make("p", "faces")
@@ -222,7 +229,7 @@ function drawRooms() {
       faces.append(face(user, status, kindsOf(entries).join(", ")))
     }
     if (sorted.length > FACES_MAX) faces.append(make("span", "more", `+${sorted.length - FACES_MAX}`))
-    if (!sorted.length) faces.append(make("span", "faint", known.has(room) ? "empty" : "loading"))
+    if (!sorted.length) faces.append(make("span", "faint", refused.has(room) ? "refused" : known.has(room) ? "empty" : "loading"))
     item.append(head, faces)
     return item
   })
@@ -256,14 +263,16 @@ function logSilentParts() {
   }
 }
 
+const namesOf = (some) => [...some].map(({ topic }) => isolated(roomName(topic))).join(", ")
+
 function drawBanner() {
-  const doubtful = rooms.filter(({ view }) => view.quality !== "complete")
+  const doubtful = rooms.filter((room) => room.view.quality !== "complete" && !refused.has(room))
   const banner = byId("banner")
-  banner.hidden = doubtful.length === 0
+  banner.hidden = doubtful.length + refused.size === 0
   document.body.classList.toggle("partial", !banner.hidden)
   const starting = doubtful.filter(({ view }) => view.quality === "starting")
   const partial = doubtful.map(({ view }) => view).filter(({ quality }) => quality === "partial")
-  const parts = []
+  const parts = refused.size ? [`Refused: ${namesOf(refused)}.`] : []
   if (partial.length) {
     const asOf = Math.min(...partial.map((view) => view.as_of ?? Infinity))
     const since = Number.isFinite(asOf) ? ` since ${clock(asOf)}` : ""
@@ -273,10 +282,7 @@ function drawBanner() {
     parts.push(`${capital(who)} ${verb} not been heard here${since}. People there show as ` +
       "unreachable: they may well be online, but that cannot be seen from here.")
   }
-  if (starting.length) {
-    const names = starting.map(({ topic }) => isolated(roomName(topic))).join(", ")
-    parts.push(`Still loading: ${names}.`)
-  }
+  if (starting.length) parts.push(`Still loading: ${namesOf(starting)}.`)
   setText(banner, parts.join(" "))
 }
 
@@ -323,7 +329,7 @@ function showLinkEvent({ state, code, reason, retryMs, resumed }) {
     skew = client.welcome.server_ms - Date.now()
     showLink(state, resumed ? "connected (resumed)" : "")
     setText(byId("gateway"), client.welcome.gateway)
-    byId("token-form").hidden = true
+    byId("token-form").hidden = refused.size === 0
   } else if (code !== CLOSED_BY_US) {
     showLink(state, `closed (${code})`)
     if (code === 4401) askForToken(reason)
@@ -341,6 +347,11 @@ function listenTo(room) {
   room.onView(() => {
     dirty = true
     logSilentParts()
+  })
+  room.onRefused(({ code, message }) => {
+    refused.add(room)
+    dirty = true
+    if (code === "forbidden") askForToken(message)
   })
   room.onJoin(({ user, entry }) => {
     // Entries of the first snapshot are initial state, not joins.
@@ -385,8 +396,8 @@ function changesOf(before = {}, after = {}) {
 
 function watchPeople() {
   const users = new Set(rooms.flatMap(({ entries }) => [...entries.values()].map(({ key }) => key)))
-  const room = Math.max(0, PEOPLE_MAX - friends.users.size)
-  const fresh = [...users].filter((user) => !friends.users.has(user)).slice(0, room)
+  const fresh = [...users].filter((user) => !asked.has(user)).slice(0, PEOPLE_MAX - asked.size)
+  for (const user of fresh) asked.add(user)
   if (fresh.length) friends.add(fresh).catch(showRefusal)
 }
 
@@ -394,7 +405,7 @@ const showRefusal = ({ code, message }) => log("leave", [`${code}: ${message}`])
 
 function askForToken(reason) {
   byId("token-form").hidden = false
-  setText(byId("token-error"), token === "dev:viewer" ? "" : reason)
+  setText(byId("token-error"), token === OPEN_TOKEN ? "" : reason)
   byId("token").focus()
 }
 
@@ -409,14 +420,27 @@ class TrackedSocket extends WebSocket {
   }
 }
 
+/** Return the user that the token claims to be of, if it can be read. */
+function userOfToken() {
+  try {
+    return token === OPEN_TOKEN ? VIEWER : JSON.parse(atob(token.split(".")[1].replace(/-/g, "+").replace(/_/g, "/"))).sub
+  } catch {
+    return undefined
+  }
+}
+
 function start() {
   showLink("connecting")
   client = connect(new URL("ws", location).href, { token, WebSocket: TrackedSocket })
+  // The hello carries this, so looking causes no webhook. An intent lasts, so no real user gets it.
+  if (userOfToken() === VIEWER) client.setIntent({ status: "invisible" }).catch(() => {})
   client.onLink(showLinkEvent)
   client.onRefused(showRefusal)
   friends = client.watch([])
   friends.onStatus(showStatusEvent)
   known = new Set()
+  refused = new Set()
+  asked = new Set()
   rooms = roomNames.map((name) => client.observe(name))
   rooms.forEach(listenTo)
 }
@@ -434,7 +458,7 @@ byId("token-form").addEventListener("submit", (event) => {
 let before = null
 
 async function poll() {
-  const headers = token === "dev:viewer" ? {} : { Authorization: `Bearer ${token}` }
+  const headers = token === OPEN_TOKEN ? {} : { Authorization: `Bearer ${token}` }
   try {
     const response = await fetch(statsUrl, { headers, signal: AbortSignal.timeout(STATS_TIMEOUT_MS) })
     const stats = response.ok ? await response.json() : undefined
