@@ -28,16 +28,12 @@ pytestmark = [pytest.mark.node, pytest.mark.sockets]
 _GIVEN = """
 type Draw = (...what: unknown[]) => void
 declare const draw: Draw, banner: Draw, show: Draw, badge: Draw, x: number, y: number
-declare const input: HTMLInputElement, form: HTMLFormElement, iframe: HTMLIFrameElement
+declare const input: HTMLInputElement
 declare const client: import("presence-actors").Client, room: import("presence-actors").Room
 declare const presence: import("presence-actors/server").Backend
 type Desk = { agents: Record<string, { status: string; number: number }> }
 declare function transaction(change: (desk: Desk) => void): void
 declare function handOver(desk: Desk, agent: string): void
-declare module "vue" {
-  export function shallowRef<T>(value: T): { value: T }
-  export function onUnmounted(call: () => void): void
-}
 """
 
 
@@ -80,7 +76,7 @@ def test_the_documented_test_of_a_component_passes_in_vitest(manual: Path) -> No
     (manual / "dom.mjs").write_text('import "global-jsdom/register"')
     (manual / "vitest.config.mjs").write_text('export default { test: { setupFiles: "dom.mjs" } }')
     output = _run("node", "node_modules/vitest/vitest.mjs", "run", folder=manual, NO_COLOR="1")
-    assert "Tests  2 passed (2)" in output
+    assert "Tests  1 passed (1)" in output
 
 
 @pytest.mark.long
