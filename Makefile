@@ -160,6 +160,9 @@ test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoen
 test-browser: $(STAMP)  ## test the web page in headless Chromium
 	$(PYTEST) -m "browser and not long" tests/integration $(ARGS)
 
+test-runtimes: $(STAMP) node-packages tests/runtimes/node_modules  ## test the TypeScript kit on workerd, Bun and Deno, and under Jest
+	$(PYTEST) -m long tests/integration/node/test_runtimes.py $(ARGS)
+
 $(LOWEST)/.installed: requirements-lowest.lock
 	$(call create,$(LOWEST))
 	$(LOWEST)/bin/python -m pip install $(PIP_OPTIONS) --require-hashes -r requirements-lowest.lock

@@ -190,7 +190,8 @@ export type Change<M = Meta> =
  * An app server's access to a cluster. Create one for the whole program.
  *
  * A call that sends a request may reject with `RequestRefused`, or with `Unavailable` if no gateway
- * answers. A command may then still take effect.
+ * answers. A command may then still take effect. `fetch` cannot put the names `.` and `..` into a
+ * path, so most commands refuse them.
  */
 export class Backend {
   /** `urls` are the HTTP or WebSocket URLs of one or more gateways, in order of preference. */
@@ -202,7 +203,8 @@ export class Backend {
 
   /**
    * Return a login token for a user's clients. With any of `join`, `watch`, `say` and `users`, it
-   * opens only those. A `*` at the end of a name stands for anything.
+   * opens only those. A `*` at the end of a name stands for anything. Without, it opens everything,
+   * unless the service is closed. `undefined` counts as left out, with a warning; `[]` opens nothing.
    */
   token(user: string, options?: TokenOptions): Promise<string>
   /** Return a permit that adds exactly these rooms and users to a user's token. */
@@ -233,6 +235,9 @@ export class Backend {
   /**
    * Yield the present state of rooms and users, and then their changes. The reader does not appear
    * online. After `interrupted` the stream resumes at any gateway, for as long as that takes.
+   * After 2 s without a gateway, it reports its rooms as `partial` and its statuses as uncertain.
+   *
+   * It follows up to 2,000 names of 32 kB in all. They go into one URL, which a proxy must allow.
    * Names are literal, so one that ends in `*` causes a warning.
    */
   changes<M = Meta>(options: ChangesOptions): AsyncGenerator<Change<M>, void, undefined>

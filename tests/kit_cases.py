@@ -4,6 +4,7 @@ import contextlib
 import functools
 import json
 import re
+import warnings
 from itertools import islice
 
 import jwt
@@ -37,7 +38,10 @@ def _expanded(value):
         case {"$text": text, "times": times}:
             return text * times
         case {"$pem": algorithm, "part": part}:
-            return getattr(_pair(algorithm), f"{part}_pem").decode()
+            pem = getattr(_pair(algorithm), f"{part}_pem").decode()
+            for old, new in value.get("replace", ()):
+                pem = pem.replace(old, new)
+            return pem
         case {"$events": events}:
             return "".join(
                 f"{one}\n\n"
@@ -134,6 +138,13 @@ def _failure(error):
 
 def played(case):
     """Return what the Python kit does in a case, as `js/test/kit-cases.mjs` does for the other."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", UserWarning)
+        done = _played(case)
+    return {**done, "warnings": [str(one.message) for one in caught]}
+
+
+def _played(case):
     gateways, steps = _Gateways(case["replies"]), []
     try:
         backend = Backend(**case["backend"])
@@ -167,7 +178,8 @@ def _claims(token, name):
         return token
     key = CASES[name].get("backend", {}).get("key")
     algorithm = key["$pem"] if isinstance(key, dict) else "HS256"
-    material = _BACKEND["key"] if algorithm == "HS256" else _pair(algorithm).public_pem
+    secret = key if "warns" in CASES[name] and key else _BACKEND["key"]
+    material = secret if algorithm == "HS256" else _pair(algorithm).public_pem
     unchecked = dict.fromkeys(("verify_aud", "verify_exp", "verify_iat"), False)
     return jwt.decode(token, material, [algorithm], options=unchecked)
 
@@ -213,3 +225,15 @@ def judge(case, done):
     for found, wanted in zip(requests, expected, strict=True):
         assert {key: found[key] for key in wanted} == wanted, (found, wanted)
     assert done["ms"] == case.get("ms", done["ms"]), done["ms"]
+    assert re.search(case.get("warns", "^$"), "\n".join(done["warnings"])), done["warnings"]
+
+
+def judge_all(cases, done):
+    """Judge each case, and fail with all that are broken."""
+    broken = []
+    for case in cases:
+        try:
+            judge(case, done[case["name"]])
+        except AssertionError as error:
+            broken.append(f"{case['name']}: {error!s:.1500}")
+    assert not broken, "\n".join(broken)

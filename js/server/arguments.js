@@ -83,8 +83,26 @@ export const triggerNamesOf = (options) => {
  */
 export const warnOfPatterns = (names, advice) => {
   const name = names.find((one) => one.endsWith("*"))?.replace(/^room:/, "")
-  if (name) console.warn(`presence-actors: "${name}" means exactly that name here: only tokens take * as a pattern. ${advice}.`)
+  if (name) warn(`"${name}" means exactly that name here: only tokens take * as a pattern. ${advice}.`)
 }
+
+/**
+ * Warn if a call has lost its restriction to an `undefined`, as from a failed look-up. Programs may rely on that, so it is not refused.
+ * @template {object} T
+ * @param {string} call
+ * @param {T} options
+ * @param {(keyof T & string)[]} restrictions Any one of them restricts the call.
+ * @param {string} effect What the call does without them.
+ */
+export const warnOfUndefined = (call, options, restrictions, effect) => {
+  const named = restrictions.find((name) => name in options)
+  if (named && restrictions.every((name) => options[name] === undefined)) {
+    warn(`${call}: ${named} is undefined, so ${effect}. If you mean that, leave the key out.`)
+  }
+}
+
+/** @param {string} text */
+export const warn = (text) => console.warn(`presence-actors: ${text}`)
 
 /**
  * @param {Iterable<string>} names

@@ -1,6 +1,6 @@
 // Every call of a backend, over `Gateways`. `../server.d.ts` has their types and documentation.
 
-import { baseUrl, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns } from "./arguments.js"
+import { baseUrl, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns, warnOfUndefined } from "./arguments.js"
 import { follow } from "./changes.js"
 import { UsageError, WebhookRefused } from "./errors.js"
 import { Gateways } from "./gateways.js"
@@ -44,6 +44,7 @@ export class Backend {
     if (typeof timeoutMs !== "number" || !(timeoutMs > 0)) throw new UsageError(`timeoutMs = ${timeoutMs}: must be a number greater than 0`)
     this.#signer = new Signer(key, namespace)
     this.#namespace = namespace
+    warnOfUndefined("Backend", options, ["namespace"], 'all calls are for the namespace "default"')
     this.#verifiers = webhookKey === undefined ? [] : webhookVerifiers(webhookKey)
     // Frameworks and tests replace the global function, so it is looked up for each request.
     this.#gateways = new Gateways(roots, this.#signer, timeoutMs, options.fetch ?? ((url, init) => fetch(url, init)))
@@ -130,6 +131,7 @@ export class Backend {
   /** @type {Api["rooms"]} */
   rooms(options = {}) {
     const { prefix = "" } = optionsOf(options, ["prefix"])
+    warnOfUndefined("rooms", options, ["prefix"], "all rooms are listed")
     const query = [`prefix=${quoted(stringOf(prefix, "prefix"))}`]
     return this.#listing("/v1/rooms", query, "rooms", (/** @type {RoomCount} */ one) => one)
   }
@@ -151,6 +153,7 @@ export class Backend {
   /** @type {Api["explain"]} */
   async explain(user, options = {}) {
     const { watcher } = optionsOf(options, ["watcher"])
+    warnOfUndefined("explain", options, ["watcher"], "no watcher's blocks apply")
     const seenBy = watcher === undefined ? "" : `&watcher=${quoted(userOf(watcher))}`
     return this.#get(`/v1/explain?user=${quoted(userOf(user))}${seenBy}`, "explain", undefined, PATIENT_MS)
   }
@@ -166,6 +169,8 @@ export class Backend {
   /** @type {Api["setIntent"]} */
   async setIntent(user, intent = {}) {
     const { status = "", text = "", emoji = "", until } = optionsOf(intent, ["status", "text", "emoji", "until"])
+    warnOfUndefined("setIntent", intent, ["status"], "the user's status is cleared, also if it is invisible")
+    if (status || text || emoji) warnOfUndefined("setIntent", intent, ["until"], "the intent never expires")
     await this.#command("PUT", `${pathOf(user)}/intent`, "intent", { status, text, emoji, until: until === undefined ? null : wallMs(until) })
   }
 
@@ -211,6 +216,7 @@ export class Backend {
   /** @type {Api["kick"]} */
   async kick(user, options = {}) {
     const { reason = "", revoke, ref } = optionsOf(options, ["reason", "revoke", "ref"])
+    warnOfUndefined("kick", options, ["ref"], "all of the user's sessions end")
     const path = `${pathOf(user)}/sessions${ref === undefined ? "" : `/${segment(ref, "ref")}`}?reason=${quoted(reason)}`
     if (revoke) await this.#gateways.ask({ method: "DELETE", path: `${path}&revoke=true`, scopes: ["kick", "revoke"], issuedBefore: thisSecond() })
     else await this.#command("DELETE", path, "kick")
@@ -246,6 +252,7 @@ export class Backend {
   /** @type {Api["revoke"]} */
   async revoke(user, options = {}) {
     const { room, users } = optionsOf(options, ["room", "users"])
+    warnOfUndefined("revoke", options, ["room", "users"], "all of the user's tokens and permits are revoked")
     const body = { user: userOf(user), issued_before: thisSecond() }
     /** @type {object[]} */
     const limits = room === undefined ? [] : [{ room }]

@@ -30,7 +30,7 @@ const TOKEN_MS = 300_000
 /** After all gateways have failed, the pause before the next round doubles from this. */
 const PAUSE_MS = 100
 const PAUSE_MS_MAX = 2_000
-/** Each call under way takes a connection, and thousands at once would time out in the gateway's backlog. */
+/** Of one queue. Each call under way takes a connection, and thousands at once would time out in the gateway's backlog. */
 const CALLS_MAX = 64
 /** Clocks that differ by more than this were set, or are wrong. */
 const SKEW_MS_MAX = 5_000
@@ -40,9 +40,17 @@ const PASSING = [408, 429]
 /** A public file of every gateway, which an app at the same address is unlikely to have. */
 const LANDMARK = "/v1/presence.d.ts"
 
+/**
+ * Return a function that runs a call in its turn. Edge runtimes drop the unfinished work of a request without running
+ * its `finally`, so a turn would be lost to all later requests. There no call waits.
+ * @returns {<T>(run: () => Promise<T>) => Promise<T>}
+ */
+const newQueue = () => (globalThis.navigator?.userAgent === "Cloudflare-Workers" || "EdgeRuntime" in globalThis ? (run) => run() : pLimit(CALLS_MAX))
+
 /** The gateways of a cluster. Calls stay at one until it fails, so that they keep their order. */
 export class Gateways {
-  #turns = pLimit(CALLS_MAX)
+  /** Messages at their rate limit must hold up no other call. */
+  #queues = { reads: newQueue(), commands: newQueue(), messages: newQueue() }
   #first = 0
   /** @type {Map<string, string>} Where the API of each URL is. */
   #roots = new Map()
@@ -74,7 +82,8 @@ export class Gateways {
   ask(call) {
     const calledAt = performance.now()
     const body = call.body && jsonOf(call.body)
-    return this.#turns(() => {
+    const inTurn = this.#queues[call.method === "GET" ? "reads" : call.isOnce ? "messages" : "commands"]
+    return inTurn(() => {
       // Waiting for a turn costs nothing while gateways answer. If none does, all calls fail together.
       const attempts = new Attempts(this, call, body, Math.max(calledAt, this.#answeredAt) + this.timeoutMs)
       return attempts.run(async (exchange, url, status) => {
@@ -280,7 +289,7 @@ class Attempts {
     if (NO_ROUTE.includes(status)) {
       isFinal = this.#withoutRoute.add(url).size === this.#gateways.urls.length
       remedy = "; check the URL, and that the gateways' release has this route"
-    } else if (status === 401) remedy = "; give the key that the gateways were started with"
+    } else if (status === 401) remedy = `; ${this.#gateways.signer.keyRemedy}`
     if (isFinal) throw new RequestRefused(`${url}: ${message}${remedy}`, status, code)
     this.#noteFailure(url, message, { mayHaveRun: !wall && status >= 500, waitMs: 1_000 * numberIn(headers, "Retry-After") })
   }

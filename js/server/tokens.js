@@ -2,7 +2,7 @@
 
 import { SignJWT } from "jose"
 
-import { listOf, optionsOf, profileOf, stringOf, topicOf, userOf } from "./arguments.js"
+import { listOf, optionsOf, profileOf, stringOf, topicOf, userOf, warnOfUndefined } from "./arguments.js"
 import { UsageError } from "./errors.js"
 import { signingKey } from "./keys.js"
 
@@ -36,14 +36,22 @@ export class Signer {
     this.#namespace = namespace
   }
 
+  /** What to do if a gateway refuses our tokens. */
+  get keyRemedy() {
+    if (!this.#key) return "the backend has no key; give the one that the gateways were started with"
+    return this.#key.slip ? `the key ${this.#key.slip}` : "give the key that the gateways were started with"
+  }
+
   /**
    * @param {string} user
    * @param {TokenOptions} options
    */
   async token(user, options) {
     const { ephemeral } = optionsOf(options, [...OPTIONS, "ephemeral"])
+    const effect = "the token opens every room and user, unless the service is closed; [] opens none"
+    warnOfUndefined("token", options, ["join", "watch", "say", "users"], effect)
     const claims = { ...this.#claims(user, options), ephemeral: ephemeral ? true : undefined }
-    if (this.#key) return signed(claims, await this.#key(), TOKEN)
+    if (this.#key) return signed(claims, await this.#key.load(), TOKEN)
     if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
       throw new UsageError(`a token for an open gateway has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
@@ -63,7 +71,7 @@ export class Signer {
     const joined = new Set(claims.rooms?.join?.map(topicOf))
     const unjoined = claims.presence_keep?.find((room) => !joined.has(topicOf(room)))
     if (unjoined) throw new UsageError(`the permit keeps "${unjoined}", which it does not open; add that room to join`)
-    return signed(claims, await this.#key(), PERMIT)
+    return signed(claims, await this.#key.load(), PERMIT)
   }
 
   /**
@@ -74,7 +82,7 @@ export class Signer {
   async ownToken(scopes, ttlMs) {
     if (!this.#key) return `dev-server:${BACKEND}`
     const scope = scopes.map((name) => `presence:${name}`).join(" ")
-    return signed({ ...this.#claims(BACKEND, { ttlMs }), scope }, await this.#key(), TOKEN)
+    return signed({ ...this.#claims(BACKEND, { ttlMs }), scope }, await this.#key.load(), TOKEN)
   }
 
   /**

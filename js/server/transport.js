@@ -82,7 +82,7 @@ export class Exchange {
       if ("digest" in Object(error) || !("message" in Object(error))) throw error
       if (this.#closing.signal.aborted) throw new ConnectionLost("no answer in time")
       const cause = Object(error).cause
-      throw new ConnectionLost(cause?.message || cause?.code || messageOf(error), { isUnsent: isFailureToConnect(cause) })
+      throw new ConnectionLost(cause?.message || cause?.code || messageOf(error), { isUnsent: isFailureToConnect(cause ?? error) })
     } finally {
       clearTimeout(timer)
     }
@@ -90,12 +90,14 @@ export class Exchange {
 }
 
 /**
- * Return whether an error of Node.js says that no connection came about. A host can have several addresses.
- * @param {{ syscall?: string, code?: string, errors?: object[] } | undefined} cause
+ * Return whether an error says that no connection came about. Node.js and Bun tell that in fields, and Deno in its text.
+ * workerd has one error for a refused and a broken connection. A host can have several addresses.
+ * @param {{ syscall?: string, code?: string, message?: string, errors?: object[] }} cause
  * @returns {boolean}
  */
-const isFailureToConnect = (cause) =>
-  cause?.errors?.every(isFailureToConnect) ?? (/^(connect|getaddrinfo)$/.test(`${cause?.syscall}`) || /CERT|CONNECT_TIMEOUT/.test(`${cause?.code}`))
+const isFailureToConnect = ({ syscall = "", code = "", message = "", errors }) =>
+  errors?.every(isFailureToConnect) ??
+  (/^(connect|getaddrinfo)$/.test(syscall) || /CERT|CONNECT_TIMEOUT|ConnectionRefused/.test(code) || /client error \(Connect\)/.test(message))
 
 /**
  * Wait, at most until the signal.

@@ -1,8 +1,5 @@
-// Plays the cases of tests/kit_cases.json that it gets on standard input, and prints what the kit has done.
+// Plays the cases of tests/kit_cases.json on any runtime, and returns what the kit has done.
 // tests/kit_cases.py judges that, as it does for the Python kit.
-
-import { json } from "node:stream/consumers"
-import { setImmediate as idle } from "node:timers/promises"
 
 import { Backend } from "presence-actors/server"
 
@@ -11,6 +8,8 @@ const PART_BYTES = 51
 
 let ms = 0
 const timers = new Set()
+const soon = globalThis.setImmediate ?? setTimeout
+const idle = () => new Promise((resolve) => soon(resolve))
 
 const useVirtualClock = () => {
   Date.now = () => START_MS + ms
@@ -50,7 +49,7 @@ const scripted = (replies, requests) => async (url, { method, headers, body = nu
   if (typeof reply === "string") return failure(reply, signal)
   const time = "ahead_ms" in reply ? { "Presence-Time": `${Date.now() + reply.ahead_ms}` } : {}
   ms += reply.way_ms ?? 0
-  let unread = Buffer.from("json" in reply ? JSON.stringify(reply.json) : (reply.text ?? ""))
+  let unread = new TextEncoder().encode("json" in reply ? JSON.stringify(reply.json) : (reply.text ?? ""))
   const pull = (stream) => {
     if (!unread.length) return reply.then ? failure(reply.then, signal) : stream.close()
     stream.enqueue(unread.subarray(0, PART_BYTES))
@@ -86,7 +85,8 @@ const resultOf = async (backend, { call: [name, ...given], options, result = "?"
 const failed = ({ name, message, status, code, retryAfterMs }) => ({ error: { name, message, status, code, retry_after_ms: retryAfterMs } })
 
 const played = async ({ backend: { urls, ...options }, replies, steps }) => {
-  const [requests, done] = [[], []]
+  const [requests, done, warnings] = [[], [], []]
+  console.warn = (text) => warnings.push(text)
   ms = 0
   try {
     const backend = new Backend(urls, { ...optionsOf(options), fetch: scripted(replies, requests) })
@@ -94,10 +94,13 @@ const played = async ({ backend: { urls, ...options }, replies, steps }) => {
   } catch (error) {
     done.push(failed(error))
   }
-  return { steps: done, requests, ms }
+  return { steps: done, requests, ms, warnings }
 }
 
-const [cases, results] = [await json(process.stdin), {}]
-useVirtualClock()
-for (const one of cases) results[one.name] = await played(one)
-console.log(JSON.stringify(results))
+/** It leaves the clock virtual, so the program can do nothing else afterwards. */
+export const playAll = async (cases) => {
+  const results = {}
+  useVirtualClock()
+  for (const one of cases) results[one.name] = await played(one)
+  return results
+}

@@ -3,13 +3,13 @@
 import assert from "node:assert/strict"
 import { AsyncLocalStorage } from "node:async_hooks"
 import { generateKeyPairSync } from "node:crypto"
-import { getEventListeners, once } from "node:events"
+import { EventEmitter, getEventListeners, once } from "node:events"
 import { createServer } from "node:http"
 import { test } from "node:test"
 import { setImmediate as idle } from "node:timers/promises"
 import { inspect } from "node:util"
 
-import { jwtVerify } from "jose"
+import { decodeJwt, jwtVerify } from "jose"
 import { Backend } from "presence-actors/server"
 
 const [A, KEY] = ["http://a.invalid", "a secret of thirty-two characters"]
@@ -38,6 +38,48 @@ test("64 calls are under way, and the wait of the others does not use up their t
   const presence = new Backend(A, { fetch })
   await Promise.all(CALLS.map((user) => presence.blocked(user)))
   assert.deepEqual([most, ms], [64, 20_000])
+})
+
+test("a read or a command does not wait behind messages, nor a read behind commands", async () => {
+  const stuck = new Set(["POST"])
+  const fetch = async (_, { method, signal }) => (stuck.has(method) ? once(releasing, "release", { signal }).then(blocks) : blocks())
+  const [presence, releasing] = [new Backend(A, { fetch }), new EventEmitter().setMaxListeners(0)]
+  const first = (call, others) => Promise.race([call.then(() => "first"), ...others.map((one) => one.catch(() => {}))])
+  const messages = CALLS.map(() => presence.send("a", "e"))
+  assert.equal(await first(presence.kick("x"), messages), "first")
+  stuck.add("DELETE")
+  const waiting = [...messages, ...CALLS.map((user) => presence.kick(user))]
+  assert.equal(await first(presence.blocked("x"), waiting), "first")
+  stuck.clear()
+  releasing.emit("release")
+  await Promise.all(waiting)
+})
+
+test("a message moves on only if the error of Bun or Deno says that there was no connection", async () => {
+  const deno = (message) => new TypeError("fetch failed", { cause: new Error(`error sending request for url (${A}/): ${message}`) })
+  const bun = (fields) => Object.assign(new TypeError("failed"), fields)
+  for (const [error, outcome] of [
+    [bun({ code: "ECONNREFUSED", syscall: "connect" }), /sent$/],
+    [bun({ code: "ConnectionRefused" }), /sent$/],
+    [bun({ code: "ECONNRESET" }), /not repeated/],
+    [deno("client error (Connect): tcp connect error"), /sent$/],
+    [deno("client error (SendRequest): connection closed before message completed"), /not repeated/],
+  ]) {
+    const fetch = async (url) => (url.startsWith(A) ? Promise.reject(error) : Response.json({}))
+    assert.match(await new Backend([A, "http://b.invalid"], { fetch }).send("a", "e").then(() => "sent", String), outcome)
+  }
+})
+
+test("on workerd, calls that never end hold up no other", async (t) => {
+  const navigator = Object.getOwnPropertyDescriptor(globalThis, "navigator") ?? { value: undefined }
+  Object.defineProperty(globalThis, "navigator", { value: { userAgent: "Cloudflare-Workers" }, configurable: true })
+  t.after(() => Object.defineProperty(globalThis, "navigator", navigator))
+  t.mock.timers.enable({ apis: ["setTimeout"] })
+  const fetch = t.mock.fn(() => new Promise(() => {}))
+  const presence = new Backend(A, { fetch })
+  for (const user of CALLS) void presence.blocked(user)
+  await idle()
+  assert.equal(fetch.mock.callCount(), CALLS.length)
 })
 
 test("in an outage all waiting calls fail after one timeout", async (t) => {
@@ -146,6 +188,38 @@ test("a name like a pattern is sent with a warning", async (t) => {
   assert.match(users, /"\*" means exactly.*webhooks/)
   assert.match(trigger, /"table-\*" means exactly.*for each room/)
   assert.deepEqual([more, urls.length, urls[1]], [[], 4, `${A}/v1/events?topics=room%3Aa,room%3Atable-%2A`])
+})
+
+test("a restriction that is undefined keeps its meaning, with a warning if that widens the call", async (t) => {
+  const [warn, sent] = [t.mock.method(console, "warn", () => {}), []]
+  const fetch = async (url, { body = "" }) => sent.push(url + body.replace(/,"issued_before":\d+/, "")) && Response.json({ rooms: [] })
+  const presence = new Backend(A, { key: KEY, fetch })
+  const token = async (options) => sent.push(Object.keys(decodeJwt(await presence.token("x", options))))
+  const warnings = () => warn.mock.calls.map((call) => call.arguments[0]).join("\n")
+  for (const [call, name, says] of [
+    ...["join", "watch", "say", "users"].map((name) => [token, name, /^presence-actors: token: .* opens every room.*\[\]/]),
+    [(options) => presence.revoke("x", options), "room", /revoke: .* all of/],
+    [(options) => presence.revoke("x", options), "users", /revoke: .* all of/],
+    [(options) => presence.kick("x", options), "ref", /kick: .* all of/],
+    [(options) => presence.rooms(options).all(), "prefix", /rooms: .* all rooms/],
+    [(options) => presence.explain("x", options), "watcher", /explain: /],
+    [(options) => presence.setIntent("x", { status: "dnd", ...options }), "until", /setIntent: .* never/],
+    [(options) => presence.setIntent("x", options), "status", /setIntent: .* invisible/],
+    [(options) => sent.push(new Backend(A, options).namespace), "namespace", /Backend: .* "default"/],
+  ]) {
+    warn.mock.resetCalls()
+    await call({})
+    assert.equal(warnings(), "")
+    await call({ [name]: undefined })
+    assert.match(warnings(), says)
+    assert.match(warnings(), new RegExp(`${name} is undefined.*leave the key out`))
+    assert.deepEqual(sent.pop(), sent.pop())
+  }
+  warn.mock.resetCalls()
+  await presence.token("x", { join: undefined, users: [] })
+  await presence.permit("x", { join: undefined, users: [] })
+  await presence.revoke("x", { room: "a", users: undefined })
+  assert.equal(warnings(), "")
 })
 
 test("a backend tells its namespace", () => {

@@ -32,7 +32,7 @@ class AsyncTransport:
     def __init__(self) -> None:
         self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
         #: Only a loop's calls keep its entry, so that a finished loop leaves nothing behind.
-        self._turns = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
+        self._turns = weakref.WeakValueDictionary[tuple[object, str], asyncio.Semaphore]()
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), ()
@@ -48,9 +48,10 @@ class AsyncTransport:
         if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
             await session.close()
 
-    def turn(self) -> asyncio.Semaphore:
-        """Return the queue of the running loop; see `Transport`."""
-        return self._turns.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(CALLS_MAX))
+    def turn(self, queue: str) -> asyncio.Semaphore:
+        """Return a queue of the running loop; see `Transport`."""
+        loop = asyncio.get_running_loop()
+        return self._turns.setdefault((loop, queue), asyncio.Semaphore(CALLS_MAX))
 
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:

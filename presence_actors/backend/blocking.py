@@ -135,7 +135,11 @@ def backend_of(
 
     It has the addresses and keys from the cluster's supervisor, and asks again when all gateways
     fail or refuse its key. Presence data does not pass through Ray. It never connects this process
-    to Ray, so the process outlives the cluster.
+    to Ray, so the process outlives the cluster. A process that is not connected asks through a
+    child process, whose start can take some seconds.
+
+    Tasks on other machines reach the gateways only if these listen on more than loopback. After a
+    change of the key, call it again: `token` sends no request, and would keep the old key.
 
     Args:
         zone: The cluster's zone.

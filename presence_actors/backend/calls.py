@@ -42,6 +42,7 @@ from presence_actors.errors import UsageError
 from presence_actors.runtime.transports import Transport
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
+from presence_actors.signing.slips import slip_in, slip_in_token_key
 from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mint_permit
 from presence_actors.signing.webhooks import webhook_keys
 from presence_actors.wire.validation import FrameRefused, identifier
@@ -127,6 +128,10 @@ class Signer:
             raise UsageError(f"timeout_s = {timeout_s}: must be greater than 0")
         self._gateways = Gateways(access, namespace, timeout_s, self._transport())
         self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
+        if slip := slip_in_token_key(access.key or b""):
+            _warn(f"key {slip}, unless the service has the very same.")
+        if slip := slip_in(_bytes(webhook_key or b"", "webhook_key")):
+            _warn(f"webhook_key {slip}, unless the service has the very same.")
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.urls!r}, namespace={self.namespace!r})"
@@ -161,6 +166,9 @@ class Signer:
         token opens only those. A `*` at the end of a name stands for anything. The `profile`,
         such as a name and an avatar, appears in the user's entries in rooms. In the rooms to
         `keep`, the user counts for triggers even while invisible; that list opens and closes none.
+
+        **With None for all four, it opens every room and user,** unless the service is closed. So
+        write `teams.get(user, [])`: an empty list opens nothing.
         """
         return mint(
             user_of(user),
@@ -357,8 +365,11 @@ class AsyncBackend(Signer):
         """Yield the present state of rooms and users, and then their changes, as a client's events.
 
         The reader does not appear online. After an `Interrupted` the stream resumes at any gateway
-        with the net changes, for as long as it takes. Names are literal, so one that ends in `*`
-        causes a warning.
+        with the net changes, for as long as it takes. After 2 s without a gateway, it reports its
+        rooms as `partial` and its statuses as uncertain.
+
+        It follows up to 2,000 names of 32 kB in all. They go into one URL, which a proxy must
+        allow. Names are literal, so one that ends in `*` causes a warning.
         """
         topics = [topic_of(room) for room in _names(rooms, "rooms")]
         names = list(_users(users).values())
@@ -494,7 +505,8 @@ class AsyncBackend(Signer):
     ) -> None:
         """End all sessions of a user, or the one that has the entry `ref`.
 
-        With `revoke`, also refuse the user's tokens up to the end of this second.
+        A `ref` of None means all. With `revoke`, also refuse the user's tokens up to the end of
+        this second.
         """
         one = "" if ref is None else f"/{_quoted(string_of(ref, 'ref'))}"
         path = f"{_path(user)}/sessions{one}?reason={_quoted(reason)}"
@@ -532,7 +544,8 @@ class AsyncBackend(Signer):
     ) -> None:
         """Refuse a user's tokens and permits up to the end of this second.
 
-        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing.
+        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing,
+        but None for both revokes everything.
         """
         body = {"user": user_of(user), "issued_before": int(time.time())}
         limits: list[dict[str, object]] = [] if room is None else [{"room": room}]
@@ -579,7 +592,8 @@ class AsyncBackend(Signer):
 
         With both names it waits until the user has left the room, with only `user` until the user
         is offline, and with only `room` until the room is empty. It returns once the trigger is
-        saved. Never use an id twice: then a late or repeated webhook cannot hit a newer grant.
+        saved, and a repeat does not restart the count. Never use an id twice: then a late or
+        repeated webhook cannot hit a newer grant.
         """
         path, body = _trigger_path(id), _awaited(user, room)
         if not hasattr(after_s, "__round__") or not 0 < after_s < math.inf:
@@ -697,14 +711,17 @@ def _query(parameters: Mapping[str, str]) -> list[str]:
 
 
 def _warn_of_patterns(names: Iterable[str], advice: str) -> None:
-    """Warn at the app's line if a name looks like a token's pattern. It is a valid name too."""
+    """Warn if a name looks like a token's pattern. It is a valid name too."""
     name = next((one.removeprefix("room:") for one in names if one.endswith("*")), None)
-    if name is None:
-        return
+    if name is not None:
+        _warn(f'"{name}" means exactly that name here: only tokens take * as a pattern. {advice}.')
+
+
+def _warn(message: str) -> None:
+    """Warn at the app's line."""
     level, frame = 1, inspect.currentframe()
     while frame and frame.f_globals.get("__name__", "").startswith("presence_actors."):
         level, frame = level + 1, frame.f_back
-    message = f'"{name}" means exactly that name here: only tokens take * as a pattern. {advice}.'
     warnings.warn(message, stacklevel=level)
 
 

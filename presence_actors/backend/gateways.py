@@ -25,6 +25,7 @@ from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailab
 from presence_actors.runtime.gateway_urls import api_root, base_url
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.transports import NotConnected, Reply, Request, Transport
+from presence_actors.signing.slips import slip_in_token_key
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.http_headers import (
     DEADLINE_HEADER,
@@ -90,6 +91,13 @@ class Call(NamedTuple):
     #: False if a second copy would have an effect of its own.
     is_repeatable: bool = True
 
+    @property
+    def queue(self) -> str:
+        """Where it waits for its turn. Messages at their rate limit must hold up no other call."""
+        if self.method == "GET":
+            return "reads"
+        return "commands" if self.is_repeatable else "messages"
+
 
 class _Failure(msgspec.Struct, frozen=True):
     message: str
@@ -145,7 +153,7 @@ class Gateways:
             RemoteProtocolError: The answer is not that of a gateway.
         """
         called_at = time.monotonic()
-        async with self.transport.turn():
+        async with self.transport.turn(call.queue):
             attempts = _Attempts(self, call, max(called_at, self._answered_at) + self.timeout_s)
             while True:
                 url, request = await attempts.next()
@@ -303,7 +311,7 @@ class _Attempts:
             remedy = "check the URL, and that the gateways' release has this route"
         elif status == HTTPStatus.UNAUTHORIZED:
             is_final = await gateways.refresh(self._left_s / 2) and gateways.access.key == self._key
-            remedy = "give the key that the gateways were started with"
+            remedy = _key_remedy(self._key)
         if is_final:
             reason = f"{url}: {failure.message}"
             raise RequestRefused(reason, status=status, code=failure.code, remedy=remedy)
@@ -336,6 +344,14 @@ class _Attempts:
             where="",
             retry_after_ms=1_000 * min(self._waits_s, default=0) or None,
         )
+
+
+def _key_remedy(key: bytes | None) -> str:
+    if key is None:
+        return "the backend has no key; give the one that the gateways were started with"
+    if slip := slip_in_token_key(key):
+        return f"the key {slip}"
+    return "give the key that the gateways were started with"
 
 
 def _not_before(earlier_ms: int, wall_ms: int) -> int:

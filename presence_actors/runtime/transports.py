@@ -42,8 +42,8 @@ CONNECT_S: Final = 3.0
 #: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
 IDLE_S: Final = 15.0
 _CHUNK_BYTES: Final = 64 * 1024
-#: The calls under way in one loop or process. Thousands at once would use up its open files, and
-#: keep it so busy that it takes the gateways for silent.
+#: The calls of one queue that are under way in a loop or process. Thousands at once would use up
+#: its open files, and keep it so busy that it takes the gateways for silent.
 CALLS_MAX: Final = 64
 
 #: Idle connections, each with the time of its last use.
@@ -88,8 +88,8 @@ class Reply(NamedTuple):
 class Transport(Protocol):
     """Everything that a call waits for."""
 
-    def turn(self) -> contextlib.AbstractAsyncContextManager[object]:
-        """Wait until fewer than `CALLS_MAX` calls are under way, and count as one in the block."""
+    def turn(self, queue: str) -> contextlib.AbstractAsyncContextManager[object]:
+        """Wait until fewer than `CALLS_MAX` calls of a queue are under way, and count as one."""
         ...
 
     def open(self, request: Request) -> contextlib.AbstractAsyncContextManager[Reply]:
@@ -112,7 +112,7 @@ class BlockingTransport:
         #: By process id and origin. After a `fork` the child must not write to the parent's.
         self._idle: dict[tuple[int, yarl.URL], _Idle] = {}
         #: By process id, since a child does not have the threads that would end their turns.
-        self._turns: dict[int, threading.Semaphore] = {}
+        self._turns: dict[tuple[int, str], threading.Semaphore] = {}
         weakref.finalize(self, _close_all, self._idle)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -123,9 +123,9 @@ class BlockingTransport:
         _close_all(self._idle)
 
     @contextlib.asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def turn(self, queue: str) -> AsyncIterator[None]:
         """Block until it is this thread's turn; see `Transport`."""
-        with self._turns.setdefault(os.getpid(), threading.Semaphore(CALLS_MAX)):
+        with self._turns.setdefault((os.getpid(), queue), threading.Semaphore(CALLS_MAX)):
             yield
 
     @contextlib.asynccontextmanager

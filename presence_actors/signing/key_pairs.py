@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import re
 from typing import Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -18,6 +19,16 @@ __all__ = ["KEY_RULE", "algorithm_of", "private_key"]
 #: RFC 7518, section 3.3.
 _RSA_BITS_MIN: Final = 2048
 KEY_RULE: Final = f"RSA with {_RSA_BITS_MIN} bits or more, P-256 or Ed25519"
+#: What an environment variable often has in place of a line break.
+_ESCAPE: Final = re.compile(rb"(?:\\+[rn])+")
+#: Why PEM cannot be read. The first that matches is the cause.
+_CAUSES: Final = {
+    rb"ENCRYPTED": "has a password; remove it with: openssl pkey -in FILE",
+    rb"BEGIN OPENSSH": "is for OpenSSH; make one with: openssl genpkey -algorithm ed25519",
+    rb"\A(?!.*PRIVATE KEY)": "is a public key or a certificate, and must be a private key",
+    rb"\A(?!.*END [A-Z ]*PRIVATE KEY)": "is cut off; in a file of variables, put quotes around it",
+    rb"": "is damaged; copy it again",
+}
 
 
 @functools.lru_cache(maxsize=8)  # Parsing an RSA key takes far longer than signing with it.
@@ -27,11 +38,16 @@ def private_key(pem: bytes) -> tuple[str, object]:
     Raises:
         ConfigError: The key is unusable.
     """
-    with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        private = serialization.load_pem_private_key(plain_pem(pem), password=None)
-        if algorithm := algorithm_of(private.public_key()):
-            return algorithm, private
-    raise ConfigError("jwt_key", "PEM", f"must be a private key without a password: {KEY_RULE}")
+    text = _ESCAPE.sub(b"\n", plain_pem(pem))
+    try:
+        with contextlib.suppress(UnsupportedAlgorithm):
+            private = serialization.load_pem_private_key(text, password=None)
+            if algorithm := algorithm_of(private.public_key()):
+                return algorithm, private
+    except (ValueError, TypeError) as error:
+        cause = next(cause for form, cause in _CAUSES.items() if re.search(form, text, re.DOTALL))
+        raise ConfigError("jwt_key", "PEM", cause) from error
+    raise ConfigError("jwt_key", "PEM", f"must be a private key of one of these kinds: {KEY_RULE}")
 
 
 def algorithm_of(public: object) -> str | None:

@@ -9,6 +9,7 @@ from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_key, public_form
+from presence_actors.signing.slips import slip_in
 
 __all__ = [
     "KEY_BYTES_MIN",
@@ -64,11 +65,11 @@ def check_secret(secret: bytes, setting: str, instead: str) -> None:
     """Raise `ConfigError` if a secret is too short, or is no secret. It then advises `instead`."""
     # Report only the length or the format, because errors end up in logs.
     if len(secret) < KEY_BYTES_MIN:
-        raise ConfigError(
-            setting,
-            f"{len(secret)} bytes",
-            f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
+        advice = (
+            f"it {slip}" if (slip := slip_in(secret)) else "make one with: openssl rand -hex 32"
         )
+        constraint = f"must have at least {KEY_BYTES_MIN} bytes; {advice}"
+        raise ConfigError(setting, f"{len(secret)} bytes", constraint)
     constraint = f"must be a secret; for a key pair use {instead}"
     if form := "PEM" if _PEM in plain_key(secret) else public_form(secret):
         raise ConfigError(setting, form, constraint)

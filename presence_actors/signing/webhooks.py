@@ -18,6 +18,7 @@ from typing import Final
 
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_key
+from presence_actors.signing.slips import slip_in
 
 __all__ = ["KEY_ADVICE", "signature", "webhook_keys"]
 
@@ -56,18 +57,18 @@ def _keys_of(text: bytes) -> list[bytes]:
 
 
 def _key_of(key: bytes) -> bytes:
+    slip = slip_in(key)
     if key.startswith(_PREFIX):
         try:
             key = base64.b64decode(key.removeprefix(_PREFIX), validate=True)
         except binascii.Error as error:
-            raise ConfigError("webhook_key", "whsec_...", "must end in valid base64") from error
+            constraint = slip or "must end in valid base64"
+            raise ConfigError("webhook_key", "whsec_...", constraint) from error
     if len(key) < KEY_BYTES_MIN:
         # Report only the length, because errors end up in logs.
-        raise ConfigError(
-            "webhook_key",
-            f"{len(key)} bytes",
-            f"must have at least {KEY_BYTES_MIN} bytes; make one with: {KEY_ADVICE}",
-        )
+        advice = f"it {slip}" if slip else f"make one with: {KEY_ADVICE}"
+        constraint = f"must have at least {KEY_BYTES_MIN} bytes; {advice}"
+        raise ConfigError("webhook_key", f"{len(key)} bytes", constraint)
     return key
 
 

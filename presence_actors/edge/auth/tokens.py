@@ -403,7 +403,11 @@ class Provider:
 
 
 def _not_valid(kind: str) -> TokenRefused:
-    return TokenRefused(ErrorCode.UNAUTHORIZED, f"the {kind} is not valid for this gateway")
+    # It fits the 123 bytes of a WebSocket's reason for closing.
+    cause = "it is malformed, unsigned, or signed with another key; check the backend's key"
+    return TokenRefused(
+        ErrorCode.UNAUTHORIZED, f"the {kind} is not valid for this gateway: {cause}"
+    )
 
 
 def _payload(token: str, keys: Iterable[Key]) -> bytes | None:

@@ -7,6 +7,7 @@ import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import yarl
@@ -120,6 +121,27 @@ async def test_many_calls_at_once_wait_for_their_turn(kind, is_entered, monkeypa
         await asyncio.gather(*(call("kick", "x") for _ in range(CALLERS)))
     assert len(counter.requests) == CALLERS
     assert counter.most <= 2
+
+
+@pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+async def test_a_read_and_a_command_do_not_wait_behind_messages(kind, monkeypatch):
+    for module in (transports, async_transport):
+        monkeypatch.setattr(module, "CALLS_MAX", 1)
+    arrived = asyncio.Queue()
+
+    async def hold(reader, writer):
+        arrived.put_nowait(((await reader.readuntil(b"\r\n\r\n")).split()[0], writer))
+
+    async with calling(kind, SimpleNamespace(serve=hold)) as call:
+        calls, held = [], []
+        for one in (("send", "x", "y"), ("kick", "x"), ("blocked", "x")):
+            calls.append(asyncio.ensure_future(call(*one)))
+            held.append(await arrived.get())
+        for _, writer in held:
+            writer.write(b'HTTP/1.0 200 OK\r\n\r\n{"hidden_from": []}')
+            writer.close()
+        assert await asyncio.gather(*calls) == [None, None, []]
+    assert [method for method, _ in held] == [b"POST", b"DELETE", b"GET"]
 
 
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])

@@ -11,7 +11,7 @@ from presence_actors.embedded import Server
 from tests.integration.node.conftest import JS_FOLDER
 from tests.integration.node.stock_client import FOLDER
 from tests.integration.node.test_js_package import _run
-from tests.kit_cases import CASES, case_of, judge
+from tests.kit_cases import CASES, case_of, judge_all
 from tests.packages import source_of
 from tests.project_files import ROOT, text_of
 
@@ -20,15 +20,9 @@ pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
 def test_the_kit_does_what_the_table_says(js_package):
     cases = list(map(case_of, CASES))
-    command = ["node", JS_FOLDER / "test/kit-cases.mjs"]
-    output = subprocess.check_output(command, input=json.dumps(cases), text=True)
-    done, broken = json.loads(output), []
-    for case in cases:
-        try:
-            judge(case, done[case["name"]])
-        except AssertionError as error:
-            broken.append(f"{case['name']}: {error!s:.1500}")
-    assert not broken, "\n".join(broken)
+    command = ["node", JS_FOLDER / "test/runtimes/program.mjs"]
+    output = subprocess.check_output(command, input=json.dumps(["cases", cases]), text=True)
+    judge_all(cases, json.loads(output))
 
 
 @pytest.fixture
@@ -53,9 +47,10 @@ def test_a_page_that_imports_the_kit_gets_an_error_and_none_of_its_code(app):
 
 
 def test_the_examples_of_the_manual_compile_in_strict_typescript(app):
-    blocks = re.findall(r"(?s)```ts\n(.*?)```", text_of(ROOT / "docs/backend.md"))
+    blocks = re.findall(r"(?s)```[jt]s\n(.*?)```", text_of(ROOT / "docs/backend.md"))
+    (app / "given.d.ts").write_text("declare function draw(...what: unknown[]): void")
     (app / "manual.ts").write_text("\n".join(blocks))
-    project = {"extends": f"{JS_FOLDER}/server/tsconfig.json", "include": ["manual.ts"]}
+    project = {"extends": f"{JS_FOLDER}/server/tsconfig.json", "include": ["*.ts"]}
     (app / "tsconfig.json").write_text(json.dumps(project))
     assert blocks
     _run("node", JS_FOLDER / "node_modules/typescript/bin/tsc", folder=app)

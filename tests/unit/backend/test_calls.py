@@ -106,7 +106,7 @@ def test_the_queue_uses_up_the_timeout_only_while_no_call_succeeds(scripted, oth
     backend, script = scripted(NOBODY)
 
     @contextlib.asynccontextmanager
-    async def long_turn():
+    async def long_turn(_queue):
         del script.turn
         script.now += 60
         if others_succeed:

@@ -116,7 +116,7 @@ def test_a_permit_is_no_login_and_a_login_is_no_permit():
 def test_a_permit_needs_a_claim_and_the_right_key():
     with pytest.raises(TokenRefused, match="neither rooms nor users"):
         VERIFIER.verify_permit(signed("presence-permit"))
-    with pytest.raises(TokenRefused, match=r"^the permit is not valid for this gateway$"):
+    with pytest.raises(TokenRefused, match=r"^the permit is not valid .*backend's key$"):
         VERIFIER.verify_permit(mint_permit("alice", key=b"x" * 32, join=["lobby"]))
 
 

@@ -17,6 +17,7 @@ from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError
 from presence_actors.signing.tokens import mint, mint_permit
 from tests.key_pairs import ISSUER, KeyPair, jwks, provider
+from tests.unit.edge.auth.test_tokens import NOT_VALID
 
 KEY = b"k" * 32
 PAIRS = RSA, EC, ED = [KeyPair(name, name) for name in ("RS256", "ES256", "EdDSA")]
@@ -180,7 +181,7 @@ def test_s_jwt_alg_no_forgery_passes_a_public_key_or_learns_why(everything, name
     with pytest.raises(TokenRefused) as refused:
         everything.verify(FORGED[name]())
     assert refused.value.code is ErrorCode.UNAUTHORIZED
-    assert refused.value.message == "the token is not valid for this gateway"
+    assert refused.value.message == NOT_VALID
 
 
 def test_keys_that_are_weak_broken_or_for_other_uses_are_skipped():

@@ -131,6 +131,11 @@ FORGED: dict[str, Callable[[], str]] = {
     ),
 }
 
+NOT_VALID = (
+    "the token is not valid for this gateway: "
+    "it is malformed, unsigned, or signed with another key; check the backend's key"
+)
+
 #: Invalid claims for correctly signed tokens, each with a fragment of the expected error.
 WRONG: dict[str, tuple[object, str]] = {
     "no sub": (without("sub"), "sub"),
@@ -170,7 +175,7 @@ def test_s_jwt_alg_a_forged_token_is_refused_and_does_not_learn_why(name: str) -
     """All forgeries get the same message."""
     refused = refusal(FORGED[name]())
     assert refused.code is ErrorCode.UNAUTHORIZED
-    assert str(refused) == "the token is not valid for this gateway"
+    assert str(refused) == NOT_VALID
 
 
 @pytest.mark.parametrize("name", WRONG)
@@ -181,7 +186,7 @@ def test_a_token_that_we_signed_is_refused_with_the_claim_that_is_wrong(name: st
     assert refused.code is ErrorCode.UNAUTHORIZED
     assert str(refused).startswith("the token has the right signature, but ")
     assert words in str(refused)
-    assert str(refusal(forge(claims, key=b"x" * 32))) == "the token is not valid for this gateway"
+    assert str(refusal(forge(claims, key=b"x" * 32))) == NOT_VALID
 
 
 def test_a_token_may_be_for_several_services() -> None:
