@@ -1,6 +1,13 @@
-"""A FastAPI app that keeps each user's status in PostgreSQL. docs/backend.md shows how to run it.
+"""A FastAPI app that keeps each user's status in PostgreSQL.
 
 Run as a program, it creates the table and repairs it. You will see how many rows that changed.
+Start the service of docs/tutorial.md, which sends its webhooks here, and then::
+
+    pip install fastapi uvicorn "psycopg[binary]"
+    export DATABASE_URL=postgresql:///app PRESENCE_URL=ws://127.0.0.1:4000
+    export TOKEN_KEY=$(cat token.key) HOOK_KEY=$(cat hook.key)
+    python examples/sql_table.py
+    uvicorn --app-dir examples sql_table:app
 """
 
 import asyncio

@@ -33,7 +33,6 @@ from presence_actors.errors import PresenceError, UsageError
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.peer import SLICE_SUBJECT
 from tests.integration.quick_zone import QuickZone
-from tests.integration.serving import serving
 from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
@@ -369,15 +368,16 @@ async def test_a_command_that_the_network_held_back_ends_no_later_session(kind, 
         assert await call(backend.absent, ["ann"]) == []
 
 
-@pytest.mark.long
-async def test_the_recipe_for_a_laptop_runs_code_with_permissions(tmp_path):
-    section = text_of(ROOT / "docs/backend.md").partition("## On a laptop")[2]
-    make_key, serve = re.findall(r"^\$ (.*)", section.replace("~", str(tmp_path)), re.MULTILINE)[:2]
-    await call(subprocess.run, ["sh", "-c", make_key], check=True)
-    with serving(*serve.split()[2:]) as server:
-        backend = Backend(server.url, key=(tmp_path / "presence-dev.key").read_bytes())
-        async with connect(server.url, backend.token("ann", join=["a"])) as ann:
-            await ann.join("a")
-            await ann.join("b", permit=backend.permit("ann", join=["b"]))
+async def test_the_manuals_token_and_permits_open_only_friends_and_one_room(monkeypatch):
+    create, sign, *_ = re.findall(r"(?s)```python\n(.*?)```", text_of(ROOT / "docs/backend.md"))
+    keys, app = {"token_key": "t" * 32, "webhook_key": "w" * 32}, {}
+    for name, key in keys.items():
+        monkeypatch.setenv(name.upper(), key)
+    exec(create + sign, app)  # noqa: S102
+    token = app["token_of"]("ann")
+    async with Server(closed=True, **keys) as server, connect(server.url, token) as ann:
+        await ann.watch(["ben"], permit=app["friends_permit"]("ann", ["ben"]))
+        await ann.join("a", permit=app["room_permit"]("ann", "a"))
+        for forbidden in (ann.join("b"), ann.watch(["cho"])):
             with pytest.raises(PresenceError, match="allows"):
-                await ann.join("c")
+                await forbidden

@@ -23,17 +23,14 @@ import pytest
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"]))
-        del self.server.taken[self.server.presence.read_webhook(self.headers, body).id]
+        del self.server.locks[self.server.presence.read_webhook(self.headers, body).id]
         self.send_response_only(204)
         self.end_headers()
 
 class App(http.server.HTTPServer):
-    def take_seat(self, user, table):
-        self.presence.when_gone("seat-1", user=user, room=table)
-        self.taken = {"seat-1": user}
-
-    def seats(self):
-        return list(self.taken)
+    def lock(self, room, user):
+        self.presence.when_gone("lock-1", user=user, room=room)
+        self.locks = {"lock-1": user}
 
 @pytest.fixture
 def app():
@@ -68,7 +65,7 @@ def run_pytest(folder, source, *flags):
 
 def test_the_documented_tests_pass_in_parallel_without_ray(tmp_path):
     source = "import sys; sys.modules['ray'] = None\n" + _APP + documented("python")
-    assert "\n5 passed in" in run_pytest(tmp_path, source, "-n2")
+    assert "\n3 passed in" in run_pytest(tmp_path, source, "-n2")
 
 
 def test_a_suite_without_the_fixture_imports_nothing_of_the_service(tmp_path):
