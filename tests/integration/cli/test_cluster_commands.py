@@ -243,7 +243,7 @@ def reserve_all_cpus(address: str, settings: dict[str, str]) -> None:
     connection.close()
 
 
-def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
+def start_ray_by_hand(home: Path, flags: str = "") -> tuple[LocalRay, dict[str, str]]:
     """Start a Ray on loopback with `deploy/ray.env`. Also return the commands' environment."""
     port = first_of_free_ports(1)
     folder = tempfile.mkdtemp(prefix="presence-ray-")
@@ -251,7 +251,7 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
     script = f"""
         set -ae; . {ROOT}/deploy/ray.env
         ray get-auth-token --generate && chmod 600 ~/.ray/auth_token
-        ray start --head --disable-usage-stats {here}
+        ray start --head --disable-usage-stats {here} {flags}
     """
     settings = {
         "HOME": str(home),
@@ -289,6 +289,9 @@ def test_stopping_a_cluster_leaves_an_external_ray_running(
         port = first_of_free_ports(2)
         at = ("--address", ray.address)
         reserve_all_cpus(ray.address, settings)
+        (foreign := tmp_path_factory.mktemp("data") / "eu.w0.sqlite").write_text("records")
+        line = operator.is_refused("up", *at, "--data", str(foreign.parent), settings=settings)
+        assert "records of zone eu" in line
         up = operator.run("up", "--port", str(port), "--workers", "3", *at, **settings)
         assert up.returncode == 0, up.stderr
         assert "16/16" in operator.run("status", **settings).stdout

@@ -44,7 +44,7 @@ def test_a_running_server_takes_triggers_from_a_file_and_counts_the_armed_ones(t
 
 @pytest.mark.slow
 def test_the_drill_shows_an_intent_of_the_backup(tmp_path, monkeypatch, capsys):
-    section = text_of(ROOT / "docs/maintenance.md").partition("## Try a backup")[2]
+    section = text_of(ROOT / "docs/serve.md").partition("## Try a backup")[2]
     options, script = re.search(r"(?s)\\\n +(.*?)'\n.*?<<'END'\n(.*?)END\n", section).groups()
     monkeypatch.setenv("HOME", str(tmp_path))
     with Server(data="~/live") as live:

@@ -1,4 +1,4 @@
-"""Follows docs/production.md and docs/maintenance.md, with a real systemd and nginx."""
+"""Follows docs/production.md and docs/serve.md, with a real systemd and nginx."""
 
 import asyncio
 import gc
@@ -41,7 +41,7 @@ URL, DATA = "wss://presence.example", "~presence/.local/state/presence-actors/a/
 
 def section(title):
     is_set_up = f"## {title}\n" in text_of(ROOT / "docs/production.md")
-    return steps("docs/production.md" if is_set_up else "docs/maintenance.md", title)
+    return steps("docs/production.md" if is_set_up else "docs/serve.md", title)
 
 
 #: Boots systemd as a container does. It gets no device or setting of the kernel to change, and of
