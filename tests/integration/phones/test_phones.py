@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import random
 import subprocess
+import uuid
 from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
@@ -22,6 +24,9 @@ JARS = ":".join(
     for name in ("com.android.json", "okhttp", "okhttp-urlconnection", "okio")
 )
 ANN, BOB = "ann / é", "bob, jr+"
+#: The gateway names her in another Unicode form than the app does.
+ZOE = "zoe\u0308"
+ERROR_PAGE = "<html>\r\n<h1>502 Bad Gateway</h1>\r\n</html>\r\n"
 BEGIN = "tell foreground; is online; shows online true"
 #: Each step is a method of `Day`. Ann has the phone, and Bob is her friend at another node.
 CASES = {
@@ -43,6 +48,21 @@ CASES = {
     "a restart": f"{BEGIN}; restarts; never offline 85; is online; shows online true",
     "a cut": f"{BEGIN}; cut; shows unreachable false; heal; shows online true",
     "a kick": f"{BEGIN}; kick; is offline; stays offline 35; shows online false",
+    "an error page for a token": "route page; tell foreground; stays offline 7; opened_no_socket; "
+    "route up; is online; shows online true",
+    "a token too long to send": "route long; tell foreground; stays offline 3; route up; is online",
+    "a friendship ends": f"friends 3; {BEGIN}; unfriends; shows unknown false; shows online true; "
+    "bob_leaves; counts 2 offline true",
+    "a friendship ends without a token route": f"friends 3; {BEGIN}; route down; unfriends; "
+    "stays online 85; route up; shows unknown false; shows online true",
+    "a friendship begins": f"{BEGIN}; friends 3; tell foreground; counts 2 offline true",
+    "the last friend goes": f"{BEGIN}; friends 0; tell foreground; shows_nobody",
+    "an invalid name": f"friends 3; adds_invalid_name; {BEGIN}; counts 1 unknown false",
+    "1,000 friends, by permits": f"friends 1000; {BEGIN}; counts 999 offline true; unfriends; "
+    "counts 1 unknown false; counts 998 offline true; bob_leaves; counts 999 offline true",
+    "expiry, by permits": f"tokens 0 5; {BEGIN}; never_doubts 35; bob_leaves; shows offline true",
+    "an error page, by permits": "friends 0; tell foreground; is online; route page; friends 1; "
+    "tell foreground; stays online 3; route up; shows online true",
 }
 
 
@@ -64,8 +84,11 @@ def app(request, tmp_path):
 class Day(contextlib.AsyncExitStack):
     """A server, a phone, its app's token route, and a network that can swallow everything."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, *, has_permits):
         super().__init__()
+        self._has_permits, self._sockets_opened = has_permits, 0
+        #: Ann's friends, as her app and as the backend know them.
+        self._listed, self._friends = [BOB], {BOB}
         self._options = {"nodes": 2, "closed": True, "data": folder, "token_key": 32 * "k"}
         self._port, self._lines = first_of_free_ports(2), [""]
         self._delay_s, self._ttl_s, self._route, self._network = 0, 3_600, "up", "up"
@@ -81,7 +104,7 @@ class Day(contextlib.AsyncExitStack):
         self._phone = await asyncio.create_subprocess_exec(*command, **pipes)
         self.push_async_callback(self._phone.wait)
         self.callback(self._phone.kill)
-        await self.tell("\n".join([*urls, ANN, BOB]))
+        await self.tell("\n".join([*urls, ANN, "permits" if self._has_permits else "token"]))
         assert await self._phone.stdout.readline() == b"started\n"
         self.callback(asyncio.create_task(self._read_screen()).cancel)
 
@@ -96,11 +119,21 @@ class Day(contextlib.AsyncExitStack):
 
     async def _give_token(self, reader, writer):
         with contextlib.closing(writer):
-            await reader.readuntil(b"\r\n\r\n")
+            target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
             await asyncio.sleep(self._delay_s)
-            if self._route == "up":
-                token = self._kit.token(ANN, users=[BOB], ttl_s=self._ttl_s)
-                writer.write(f"HTTP/1.0 200 OK\r\n\r\n{token}".encode())
+            if self._route == "page":
+                writer.write(f"HTTP/1.0 502 Bad Gateway\r\n\r\n{ERROR_PAGE}".encode())
+            elif self._route != "down":
+                text = self._signed(parse_qs(urlsplit(target).query).get("user"))
+                padding = 20_000 * "x" if self._route == "long" else ""
+                writer.write(f"HTTP/1.0 200 OK\r\n\r\n{text}{padding}\n".encode())
+
+    def _signed(self, asked):
+        """Return a permit for the friends among these names, or without names a token."""
+        if asked:
+            return self._kit.permit(ANN, users=self._friends & {*asked}, ttl_s=self._ttl_s)
+        users = [] if self._has_permits else self._friends
+        return self._kit.token(ANN, users=users, ttl_s=self._ttl_s)
 
     async def _relay(self, reader, writer):
         async def copy(source, sink):
@@ -109,6 +142,7 @@ class Day(contextlib.AsyncExitStack):
                     if self._network == "up":
                         sink.write(data)
 
+        self._sockets_opened += 1
         with contextlib.closing(writer), contextlib.suppress(OSError):
             back, forth = await asyncio.open_connection("127.0.0.1", self._port)
             await asyncio.gather(copy(reader, forth), copy(back, writer))
@@ -119,7 +153,8 @@ class Day(contextlib.AsyncExitStack):
             await asyncio.sleep(0.5)
 
     async def tell(self, line):
-        self._phone.stdin.write(f"{line}\n".encode())
+        words = [line, *self._listed] if line == "foreground" else [line]
+        self._phone.stdin.write("\t".join(words).encode() + b"\n")
 
     async def is_(self, status, within_s=10):
         async for found in self._statuses(within_s):
@@ -134,8 +169,38 @@ class Day(contextlib.AsyncExitStack):
         assert status not in {one async for one in self._statuses(seconds)}
 
     async def shows(self, first, second, within_s=10):
+        await self.counts(1, first, second, within_s)
+
+    async def counts(self, number, first, second, within_s=10):
         line = f"{first} {second}"
-        await eventually(lambda: self._lines[-1] == line, within_s=int(within_s), what=line)
+        await eventually(
+            lambda: self._lines[-1].split(";").count(line) == int(number),
+            within_s=int(within_s),
+            what=f"{number} times {line}",
+        )
+
+    async def shows_nobody(self):
+        await eventually(lambda: not self._lines[-1], within_s=10, what="an empty list")
+
+    async def never_doubts(self, seconds):
+        del self._lines[:-1]
+        await asyncio.sleep(int(seconds))
+        assert set(self._lines) == {"online true"}
+
+    async def opened_no_socket(self):
+        assert self._sockets_opened == 0
+
+    async def friends(self, number):
+        others = (str(uuid.UUID(int=one)) for one in range(int(number)))
+        self._listed = [BOB, ZOE, *others][: int(number)][::-1]
+        self._friends = set(self._listed)
+
+    async def adds_invalid_name(self):
+        self._listed.insert(1, 129 * "x")
+
+    async def unfriends(self):
+        self._friends.remove(ZOE)
+        await asyncio.to_thread(self._kit.revoke, ANN, users=[ZOE])
 
     async def flickers(self):
         draw = random.Random(0)
@@ -176,7 +241,7 @@ async def test_a_phone_survives_its_day(app, tmp_path):
     starting = asyncio.Lock()
 
     async def play(name):
-        async with Day(tmp_path / name) as day:
+        async with Day(tmp_path / name, has_permits=name.endswith("by permits")) as day:
             async with starting:
                 await day.begin(app)
             for step in CASES[name].split("; "):
