@@ -161,6 +161,14 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
     )
 
 
+class _UserRefused(UsageError):
+    """A `sub` has failed because of this one user."""
+
+    def __init__(self, user: str, answer: Err) -> None:
+        super().__init__(answer.message)
+        self.user, self.answer = user, answer
+
+
 class PresenceClient:
     """The connection of one device of one user. Create it with `connect`; use it in one event loop.
 
@@ -605,10 +613,7 @@ class PresenceClient:
         refusals: dict[str, Err] = {}
         try:
             for part in in_parts(names):
-                try:
-                    await self._subs.run(self._subscribe, part)
-                except UsageError:
-                    refusals |= await self._subscribe_allowed(part)
+                refusals |= await self._subscribe_allowed(part)
             allowed = [name for name in names if name not in refusals]
             if refusals and not allowed:
                 raise self._refusal(refusals[names[0]], "sub")  # noqa: TRY301  # undone below
@@ -626,13 +631,12 @@ class PresenceClient:
     async def _subscribe_allowed(self, users: list[str]) -> dict[str, Err]:
         """One user fails a whole `sub`. Repeat it without each such user, and return them."""
         refusals: dict[str, Err] = {}
-        while wanted := [one for one in users if one in self._watches_of and one not in refusals]:
-            answer = await self._answer("sub", AppAsked(next(self._request_ids), Sub(users=wanted)))
-            if isinstance(answer, Ok):
+        while wanted := [one for one in users if one not in refusals]:
+            try:
+                await self._subs.run(self._subscribe, wanted)
                 break
-            if (user := (answer.topic or "").removeprefix(USER)) not in wanted:
-                raise self._refusal(answer, "sub")
-            refusals[user] = answer
+            except _UserRefused as refused:
+                refusals[refused.user] = refused.answer
         return refusals
 
     def _leave_out(self, watch: Watch, refusals: dict[str, Err]) -> None:
@@ -651,7 +655,11 @@ class PresenceClient:
 
     async def _subscribe(self, users: list[str]) -> None:
         if wanted := [user for user in users if user in self._watches_of]:
-            await self.ask(Sub(users=wanted))
+            asked = AppAsked(next(self._request_ids), checked(Sub(users=wanted)))
+            answer = await self._answer("sub", asked)
+            if isinstance(answer, Err):
+                user = (answer.topic or "").removeprefix(USER)
+                raise _UserRefused(user, answer) if user in wanted else self._refusal(answer, "sub")
 
     async def watch_fewer(self, watch: Watch, users: Iterable[str]) -> None:
         """Remove users from `watch`, and drop unshared subscriptions."""
