@@ -21,6 +21,7 @@ import msgspec
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.real.hosts import Hosts
 from presence_actors.lab.experiments.real.network import Machine
+from presence_actors.lab.experiments.real.outages import Outages
 from presence_actors.lab.experiments.real.player import Stage
 from presence_actors.lab.experiments.schedule import (
     Action,
@@ -118,7 +119,7 @@ class AdapterUsers:
         self._environment = os.environ | {"PRESENCE_EXPERIMENT": _facts(experiment, stage.schedule)}
         self.version, self.reports_service = "", False
         self._stack = contextlib.AsyncExitStack()
-        self._stops: dict[int, SiteFault] = {}
+        self._outages = Outages()
         self._restarts: list[asyncio.Task[None]] = []
         #: The processes that must be running.
         self._calls: dict[Machine, _Call] = {}
@@ -167,19 +168,16 @@ class AdapterUsers:
 
     def set_faults(self, faults: Sequence[SiteFault]) -> None:
         """Expect the end of the servers whose sites are lost, and start those that return."""
-        before, machines = self._stops, self._hosts.machines
-        self._stops = {one.site or 0: one for one in faults if one.kind.stops_site}
-        for site, fault in before.items() - self._stops.items():
-            if site in self._stops:
-                continue
-            if machines[site] in self._calls and not fault.kind.is_loss_of_site:
-                self._calls[machines[site]].wake()
-            else:
+        before, machines = self._outages.stopped, self._hosts.machines
+        lost, returned = self._outages.update(faults)
+        for site in before - self._outages.stopped:
+            if site in returned:
                 self._restarts.append(asyncio.create_task(self._restart(site)))
-        for site, fault in self._stops.items() - before.items():
-            if fault.kind.is_loss_of_site:
-                self._calls.pop(machines[site], None)
-                self._stage.recorder.close(self._stage.now_ms(), site)
+            elif call := self._calls.get(machines[site]):
+                call.wake()
+        for site in lost:
+            self._calls.pop(machines[site], None)
+            self._stage.recorder.close(self._stage.now_ms(), site)
 
     async def _restart(self, site: int) -> None:
         machine = self._hosts.machines[site]
