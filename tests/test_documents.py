@@ -68,14 +68,20 @@ def test_links_between_documents_resolve() -> None:
     assert not report(broken)
 
 
-def test_each_document_that_is_named_exists() -> None:
-    """Covers page names in comments and plain text, which the link check misses."""
-    named = re.compile(r"(?<![\w/.*-])((?:docs/[\w/-]+|[A-Z]{3,})\.md)\b")
+def test_each_document_and_heading_that_is_named_exists() -> None:
+    """Covers error messages, alerts, comments and plain text, which the link check misses."""
+    named = re.compile(
+        r"(?<![\w/.*-])((?:docs/[\w/-]+|deploy/README|[A-Z]{3,})\.md)\b(?:#([\w-]+))?"
+    )
+
+    def exists(page: Path, anchor: str) -> bool:
+        return page.exists() and (not anchor or anchor in anchors(text_of(page)))
+
     broken = [
-        f"{name_of(path)}: {name}"
+        f"{name_of(path)}: {name} {anchor}"
         for path in all_files()
         if path != Path(__file__)
-        for name in set(named.findall(text_of(path)))
-        if not (ROOT / name).exists() and not (path.parent / name).exists()
+        for name, anchor in set(named.findall(text_of(path)))
+        if not any(exists(folder / name, anchor) for folder in (ROOT, path.parent))
     ]
     assert not report(broken)
