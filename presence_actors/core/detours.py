@@ -75,9 +75,10 @@ class Detours:
             peer.node, peer.newest = frame.sender, LONG_AGO
         peer.seen_at = now
         if frame.messages and isinstance(probe := frame.messages[0], Detour):
-            # What we are only to carry on says nothing of this link.
+            # A probe is as late as the frames that came round, plus its lag behind them. What we
+            # are only to carry on says nothing of this link.
             is_probe = (probe.sender, probe.to) == (frame.sender, self._name)
-            late_ms = peer.newest - probe.sent if is_probe else late_ms
+            late_ms += peer.newest - probe.sent if is_probe else 0
         if late_ms < self._knobs.peer_silence_ms:
             peer.heard_at = now
 

@@ -437,6 +437,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     refusals: dict[NodeId, Refusal] = {}
     #: How long the worker has run. The start in its id is only as right as its clock was then.
     runs_ms: _Number | None = None
+    #: The worker's machine, for a gateway whose lease is ending: its roster may lack this worker.
+    machine: str | None = None
 
 
 class Loan(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -173,6 +173,19 @@ def test_a_broken_link_to_the_head_costs_one_restart_after_the_repair() -> None:
     assert is_certain(alice)
 
 
+@pytest.mark.long
+def test_a_gateway_without_a_link_to_the_head_counts_the_votes_of_restarted_workers() -> None:
+    site = Site(machines=5)
+    site.watch(4)
+    site.break_link(0, 4)
+    site.run(10 * S)
+    for machine in ("a/w1", "a/w2", "a/w3"):
+        site.restart([machine])
+        site.run(5 * S)
+    site.run(25 * S)
+    assert (site.lapsed(), site.sent_away) == ([], set())
+
+
 # --- a sick machine
 
 

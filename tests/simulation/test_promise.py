@@ -322,7 +322,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
     assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
 
 
-SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341)
+SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341, 930275, 930300)
 
 
 @pytest.mark.slow

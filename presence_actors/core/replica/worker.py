@@ -641,6 +641,7 @@ class WorkerMachine:
             is_unsteady=self._attendance.is_unsteady(gateway, now.instant),
             runs_ms=now.instant - self._started,
             refusals=self._attendance.refusals(now.instant),
+            machine=self._attendance.machine_for(gateway),
         )
 
 

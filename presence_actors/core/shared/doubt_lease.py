@@ -149,8 +149,14 @@ class HeldLease:
         self._terms = None if is_removed else Terms(ours or roster.leases)
         self._machines = _machines_of(roster)
 
-    def note_vouched(self, worker: NodeId, beat_sent: Instant) -> None:
-        """Record that a worker has vouched for a beat."""
+    def note_vouched(self, worker: NodeId, beat_sent: Instant, at: str | None = None) -> None:
+        """Record that a worker has vouched for a beat, and where it says that it runs.
+
+        A gateway whose link to the head is broken gets no roster. Without that word, it would lapse
+        once half of the workers have restarted.
+        """
+        if at is not None:
+            self._machines.setdefault(worker, at)
         if (machine := self._machines.get(worker)) is not None:
             voter = name_of(worker), machine
             self._vouched[voter] = max(beat_sent, self._vouched.get(voter, beat_sent))

@@ -40,3 +40,13 @@ def test_a_late_question_for_another_seat_is_no_sign_that_the_link_is_back(detou
     detours.note_frame(MessagesReceived(node("a/g0"), [question]), 2_500, 12_000)
     detours.note_frame(MessagesReceived(node("a/w3"), []), 0, 12_000)
     assert carriers(detours, 12_000) == ["a/w3"]
+
+
+@pytest.mark.parametrize(("late_ms", "expected"), [(0, ["a/w3"]), (12_000, [])])
+def test_a_probe_makes_no_carrier_of_a_machine_that_is_late_on_every_way(
+    detours, late_ms, expected
+):
+    third = node("a/w3")
+    detours.take(node("a/w1"), Detour(third, "a/w2", 500, ["a frame"]), 12_000)
+    detours.note_frame(MessagesReceived(third, [Detour(third, "a/w2", 500)]), late_ms, 12_000)
+    assert carriers(detours, 12_000) == expected

@@ -84,7 +84,7 @@ class Beats:
                 state.round_trip_ms = self._context.now.instant - ack.beat_sent
                 self.tally.note(ack.worker, ack.beat_sent, ack.refusals)
             if not ack.is_removed:
-                self.lease.note_vouched(ack.worker, ack.beat_sent)
+                self.lease.note_vouched(ack.worker, ack.beat_sent, ack.machine)
 
     def take(self, *, again_soon: bool) -> dict[NodeName, list[PeerMessage]]:
         """Return the beats that wait for no slot, and schedule the next ones."""

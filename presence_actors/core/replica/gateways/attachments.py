@@ -511,7 +511,8 @@ class GatewayStreams:
         if not self._pulse.ms_with(gateway):
             return False
         is_on_time = gateway in self._beats
-        self._beats[gateway] = beat.sent, now
+        # A beat that was overtaken, as by a detour, must not take the place of a newer one.
+        self._beats[gateway] = max((beat.sent, now), self._beats.get(gateway, (beat.sent, now)))
         return is_on_time and not beat.relays
 
     def begin_tick(self, now: Now) -> list[tuple[NodeId, Beat]]:

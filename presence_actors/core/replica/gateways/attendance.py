@@ -71,6 +71,8 @@ class Attendance:
         self._vouched_at: dict[NodeId, int] = {}
         #: Those for which we have ever vouched ourselves.
         self._vouched_for: set[NodeId] = set()
+        #: Those whose last beat says that they lack votes.
+        self._ending: set[NodeId] = set()
         #: The last result of `refusals`, and its time.
         self._refusals: dict[NodeId, Refusal] = {}
         self._looked_at = now
@@ -85,6 +87,7 @@ class Attendance:
         self._late_at = {g: at for g, at in self._late_at.items() if g in roster.running}
         self._vouched_at = {g: self._vouched_at.get(g, now) for g in self._terms}
         self._vouched_for = {g for g in self._vouched_for if not roster.is_dead(g)}
+        self._ending = {g for g in self._ending if not roster.is_dead(g)}
 
     def note_stall(self, span_ms: int, now: Instant) -> None:
         """Leave a stall of our own out of all silences, since beats may be waiting to be read."""
@@ -108,6 +111,13 @@ class Attendance:
         if gateway in self._refusals:
             self._refusals = {g: one for g, one in self._refusals.items() if g != gateway}
         return True
+
+    def machine_for(self, gateway: NodeId) -> str | None:
+        """Return the machine for which we vote, if a gateway may need that to count our vote."""
+        if gateway not in self._ending or self._roster is None:
+            return None
+        voters = (one.voters for one in self._roster.leases)
+        return next((one[self._node] for one in voters if self._node in one), None)
 
     def _is_alone_late(self, gateway: NodeId, now: Instant) -> bool:
         """Return whether half of the third machines have been heard in time for a while."""
@@ -142,6 +152,10 @@ class Attendance:
         knobs = self._knobs
         if beat.is_unanswered:
             self._late_at[gateway] = now
+        if gateway in beat.lapsed:
+            self._ending.add(gateway)
+        else:
+            self._ending.discard(gateway)
         if (its := self._outages.get(name_of(gateway))) is None:
             its = self._outages[name_of(gateway)] = _Outages(gateway, now)
         has_gap = now - its.heard_at >= self._gap_ms

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, name_of
-from presence_actors.core.instants import Instant
-from presence_actors.core.messages import Changed
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import Beat, Changed
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.core.shared.reliable_stream import Stream
 from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W0, incarnation
@@ -70,3 +70,12 @@ def test_a_new_incarnation_drops_only_long_silent_streams_of_the_same_name() -> 
     sending(streams, incarnation("a/g0", 3), now=KNOBS.outlasts_ms + 1)
     assert [stream.is_open for stream in (old, other, recent)] == [False, True, True]
     assert G0 not in streams._streams
+
+
+def test_a_slot_answers_the_newest_beat_and_not_one_that_was_overtaken() -> None:
+    streams = GatewayStreams(W0, Knobs(pulse_ms=500))
+    now = Now(Instant(100), WallMs(0))
+    streams.note_size(4, now)
+    for sent in (30_000, 6_000):
+        streams.defers_answer(G1, Beat(0, [], Instant(sent)), now.instant)
+    assert [beat.sent for _, beat in streams.begin_tick(now)] == [30_000]
