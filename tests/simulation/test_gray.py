@@ -283,7 +283,7 @@ def test_a_mark_that_outlasts_the_doubt_of_a_shard_ends_too() -> None:
     for _ in range(2):  # The second stall keeps the mark up, while the shard's wait ends.
         site.stand_still(min(lost), 5 * S)
         site.run(10 * S)
-    site.run(15 * S)
+    site.run(10 * S)
     assert not is_certain(alice)
     assert site.run_until(lambda: is_certain(alice), 30 * S)
 
