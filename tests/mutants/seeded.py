@@ -441,6 +441,14 @@ MUTANTS: Final = (
         "horizon",
     ),
     Mutant(
+        "send a lagging snapshot for a cursor with rows that died",
+        "presence_actors/core/gateway/topics/room_frames.py",
+        "lost = lost if ours.dominates(rest) else ()",
+        "pass",
+        "tests/simulation/test_resume_anywhere.py",
+        "died_with_a_replica",
+    ),
+    Mutant(
         "keep entries that a snapshot omits",
         "presence_actors/core/session/presence_state.py",
         "for ref in [ref for ref in room.entries if ref not in snapshot]:",

@@ -9,10 +9,11 @@ from typing import Final
 
 import pytest
 
-from crdt import Origin
+from crdt import Origin, VersionVector
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import JoinHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
@@ -348,6 +349,33 @@ def test_a_dead_incarnation_missing_from_a_cursor_does_not_roll_the_reader_back(
     assert numbers(other) == [1]
     world.run(_QUIET_MS)
     assert [numbers(client) for client in (reader, other)] == [[1, 2], [1, 2]]
+
+
+@pytest.mark.slow
+def test_a_cursor_with_rows_that_died_with_a_replica_causes_no_leaves_on_a_lagging_side() -> None:
+    """A snapshot would remove those rows, but also the users of whom this side has not heard yet.
+
+    ```
+    w2 X again, and w0 lacks its last stamp    w0, g0 --x-- w1, w2, g1    dave comes to g1
+    reader at g1, which sees him --> at g0, which has not noticed the cut --> he is still there
+    ```
+    """
+    world = small_world(workers=3, seed=3)
+    place(world, {0: 0, 1: 1})
+    reader = watch(world, [1, 0], name="reader")
+    dead = Origin(world.processes[W[2]].node)
+    world.kill(W[2], restart_after_ms=100)
+    world.run(3 * KNOBS.unreachable_after_ms)
+    world.cut([W[0], G[0]], [W[1], W[2], G[1]])
+    world.client("dave", gateways=[1]).ask(Set(topic=ROOM))
+    assert world.run_until(lambda: in_room(reader) == ["dave"], 200)
+    world.drop(reader)
+    state = reader.machine._presence._rooms[ROOM]
+    ((shard, seen),) = read_cursor(state.cursor).items()
+    state.cursor = write_cursor({shard: seen.merge(VersionVector({dead: seen[dead] + 1}))})
+    world.run(2 * KNOBS.unreachable_after_ms)
+    assert reader.link[0] == G[0]
+    assert (in_room(reader), leaves(reader)) == (["dave"], [])
 
 
 @pytest.mark.slow

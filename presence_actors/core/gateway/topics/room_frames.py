@@ -36,6 +36,7 @@ from presence_actors.core.shared.cursors import (
     read_mark,
     replaced_origins,
     with_forgotten,
+    without_dead,
     write_cursor,
 )
 from presence_actors.core.shared.lease import LeaseTable, Timer
@@ -97,7 +98,11 @@ class ResumedTopics:
         *,
         checked: bool,
     ) -> VersionVector | None:
-        """Return a client's cursor, unless it is too old or has rows that died with a replica."""
+        """Return a client's cursor, unless it is too old or has rows that died with a replica.
+
+        While we are behind the rest of it, a snapshot would also remove entries that are only new.
+        A `checked` client then resumes, and its checksum removes the dead rows later.
+        """
         if theirs is None:
             return None
         span_ms = self._context.knobs.horizon_ms
@@ -105,6 +110,9 @@ class ResumedTopics:
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
         before = WallMs(now.wall - self._context.knobs.unreachable_after_ms)
         lost = () if self._upstreams.health.silence.lasts else replaced_origins(ours, before)
+        if checked and lost:
+            rest = without_dead(theirs, ours, members).without(lost)
+            lost = lost if ours.dominates(rest) else ()
         is_old = is_stale(
             theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked, members=members
         )
