@@ -1,5 +1,6 @@
 """Three machines go from the long lease of release 0.2.0 to the short one."""
 
+import re
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -31,9 +32,10 @@ def zone(tmp_path):
         Installation(source_of("91bcf197", Path(shared)), Path(shared, "venv"))
         zone = Zone(network)
         zone.launch()
-        zone.on_head(
-            f"{shared}/venv/bin/python -m presence_actors.cli up --address auto --machines 3"
-        )
+        # Each machine has this checkout on its path, which would hide the release.
+        python = f"PYTHONPATH= {shared}/venv/bin/python"
+        zone.on_head(f"{python} -m presence_actors.cli up --address auto --machines 3")
+        assert set(re.findall(r"LinkOpened .* version=(\d+)", zone.logs())) == {"14"}
         yield zone
 
 
