@@ -64,7 +64,8 @@ define create
 	$(1)/bin/python -m pip --version >/dev/null 2>&1 || $$python -m venv $(1)
 endef
 
-$(STAMP): requirements.lock pyproject.toml
+# The installed metadata has a copy of the version, which is in __init__.py.
+$(STAMP): requirements.lock pyproject.toml presence_actors/__init__.py
 	$(call create,$(VENV))
 	@$(BIN)/python -m pip install $(PIP_OPTIONS) --require-hashes -r requirements.lock
 	@$(BIN)/python -m pip install $(PIP_OPTIONS) --no-deps --no-build-isolation -e .
