@@ -225,7 +225,7 @@ class Reachability:
     def update_memory(self) -> None:
         """Renew the verdict on lost sessions, which can change without a sweep."""
         context, memory = self._context, self.memory
-        if not memory.is_settled:
+        if memory.may_change(context.now):
             memory.update(context.now, self._liveness.news(context.now), is_ready=context.is_ready)
         if memory.verdict is not context.reach.memory:
             self._set_reach(msgspec.structs.replace(context.reach, memory=memory.verdict))

@@ -245,6 +245,13 @@ class ShardMemory:
         """Whether the verdict is `WHOLE` for good."""
         return self._state is Memory.WHOLE
 
+    def may_change(self, now: Now) -> bool:
+        """Return whether `update` can have an effect. This is far cheaper than its arguments."""
+        if self.verdict is not Memory.NEW:
+            return not self.is_settled
+        returns = self._returns
+        return returns.had_clients or now.instant >= returns.zone_began + returns.restart_ms
+
     def report(self, now: Now) -> tuple[Memory, int]:
         """Return the verdict and the age for peers. That stops growing, so that promises repeat."""
         age_ms = max(0, now.instant - self._began)

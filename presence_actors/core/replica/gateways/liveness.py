@@ -289,9 +289,13 @@ class GatewayLiveness:
         No sweep runs right after a stall. The beats from before it go with their age, or a peer
         that has never had them would take them for news.
         """
-        ages = ((g, now.instant - c.at) for g, c in self._contacts.items() if not c.silent_since)
-        late = {gateway: one.late_ms for gateway, one in self._contacts.items() if one.late_ms}
-        return late | {gateway: age_ms for gateway, age_ms in ages if age_ms >= self._after_ms}
+        delays: dict[NodeId, int] = {}
+        for gateway, contact in self._contacts.items():
+            if (age_ms := now.instant - contact.at) >= self._after_ms and not contact.silent_since:
+                delays[gateway] = age_ms
+            elif contact.late_ms:
+                delays[gateway] = contact.late_ms
+        return delays
 
     def awaited_s(self, now: Now) -> dict[NodeId, int]:
         """Return for how long the clients of each dead gateway have been awaited."""

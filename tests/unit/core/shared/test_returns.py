@@ -139,7 +139,8 @@ def test_a_gateway_that_has_just_started_ends_no_hindrance_and_begins_none(close
 
 
 def verdict(memory: ShardMemory, now: int, heard_at: int | None = None) -> Memory:
-    memory.update(at(now), News(now if heard_at is None else heard_at), is_ready=True)
+    if memory.may_change(at(now)):
+        memory.update(at(now), News(now if heard_at is None else heard_at), is_ready=True)
     return memory.verdict
 
 
