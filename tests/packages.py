@@ -6,8 +6,8 @@ from pathlib import Path
 
 from tests.project_files import ROOT
 
-#: The commits from which users upgrade: 0.1.0, a checkout after it, 0.2.0 and 0.3.0.
-RELEASES = ("92914a75", "4975b3ee", "91bcf197", "a6a2968f")
+#: The commits from which users upgrade: 0.1.0, a checkout after it, 0.2.0, 0.3.0 and 0.4.0.
+RELEASES = ("92914a75", "4975b3ee", "91bcf197", "a6a2968f", "ad2fa1c8")
 
 
 def build(project: Path, folder: Path, target: str = "wheel") -> Path:

@@ -271,7 +271,7 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
                 assert not isinstance(event, Leave)
 
 
-@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+@pytest.mark.parametrize("old", RELEASES[3:], indirect=True)
 def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, new, home) -> None:
     """That zone stores the trigger and the kept entry. Then it is upgraded under them."""
     (home / "hook").touch(mode=0o600)
