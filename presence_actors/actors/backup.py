@@ -12,6 +12,8 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+import msgspec
+
 from crdt import Key, Row
 from presence_actors.actors.directory import Directory, Seat, cluster_changed, find_seat
 from presence_actors.actors.local.state_folder import command_for, end_file_in, write_end
@@ -25,6 +27,7 @@ from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.shared.rules import TRIGGER, is_marker, is_on, is_trigger
+from presence_actors.core.shared.triggers import without_progress
 from presence_actors.core.stored import Restored, ShardChanges, StoredShard
 from presence_actors.core.values import NOTIFIED_KEY
 from presence_actors.errors import Unavailable, UsageError
@@ -200,7 +203,9 @@ def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
             with _scratch_folder(folder) as scratch:
                 with RecordFile(scratch / "backup") as file:
                     for one in backup:
-                        records = [to_report_anew(row, wall) for row in one.records]
+                        records = [
+                            to_report_anew(row, wall) for row in without_progress(one.records)
+                        ]
                         file.write([ShardChanges(one.key, records, one.vector, one.sessions)])
                     file.sync()
                 # No worker loads this file as its own, so each record gets a new stamp. Otherwise
@@ -222,11 +227,11 @@ class _Shards:
         self._zone = cluster_changed(cluster.directory())
 
     def export(self, shard: ShardId) -> Iterator[ShardChanges]:
-        """Yield all records and sessions of a shard. A record that changes may come twice."""
+        """Yield the records and sessions of a shard. A record that changes may come twice."""
         node, saved = None, SavedUpTo()
         while True:
             node, changes, saved = self.ask(shard, "export", node, saved)
-            yield changes
+            yield msgspec.structs.replace(changes, records=[*without_progress(changes.records)])
             if changes.sessions is not None:
                 return
 

@@ -2,8 +2,8 @@
 
 A *node* of the data plane is one incarnation of a process: ``zone/name/incarnation``. The
 incarnation begins with the wall time of the start in hexadecimal, so later incarnations of a name
-compare greater. It ends with 64 random bits, so it is unique even if clocks are wrong. A worker's
-node id is the origin of its stamps; a gateway's node id is the holder of its rows.
+compare greater. It ends with 64 bits that are mostly random, so it is unique even if clocks are
+wrong. A worker's node id is the origin of its stamps; a gateway's is the holder of its rows.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ __all__ = [
 
 #: Size of the caches of parsed node ids. Every message needs the parts of a few ids.
 _CACHE_SIZE: Final = 4096
+#: The last digits of an incarnation. One in 16 million of an earlier release has them by chance.
+_TAG: Final = "050000"
 
 ZoneId = NewType("ZoneId", str)
 NodeName = NewType("NodeName", str)
@@ -62,6 +64,28 @@ def mint_node_id(name: NodeName, *, start_wall_ms: int, random_64: int) -> NodeI
     'a/w0/0000000000010000000000000002'
     """
     return NodeId(f"{name}/{start_wall_ms & (1 << 48) - 1:012x}{random_64 & (1 << 64) - 1:016x}")
+
+
+def tagged(random_64: int) -> int:
+    """Return the bits for the id of an incarnation of this release.
+
+    Vectors and files name every replica that has served a shard, long after it has ended. By the
+    tag they also tell whether it has kept the progress of triggers, which 0.4.0 does not.
+
+    >>> keeps_progress(mint_node_id(NodeName("a/w0"), start_wall_ms=1, random_64=tagged(2)))
+    True
+    """
+    return random_64 >> 4 * len(_TAG) << 4 * len(_TAG) | int(_TAG, 16)
+
+
+def keeps_progress(node: str) -> bool:
+    """Return whether an incarnation was started with `tagged` bits."""
+    return node.endswith(_TAG)
+
+
+def is_worker(node: str) -> bool:
+    """Return whether a node id or node name is that of a worker."""
+    return node.partition("/")[2].startswith("w")
 
 
 def successor_of(node: NodeId, *, start_wall_ms: int) -> NodeId:

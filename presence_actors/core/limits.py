@@ -59,6 +59,7 @@ __all__ = [
     "META_DEPTH_MAX",
     "NAMES_PER_REQUEST",
     "NOTIFICATIONS_IN_FLIGHT_MAX",
+    "NOTIFICATIONS_PER_LANE_MAX",
     "NOTIFICATION_ANSWER_MS_MAX",
     "NOTIFICATION_PROBE_MS",
     "NOTIFICATION_RETRIES_IN_A_ROW_MAX",
@@ -230,26 +231,28 @@ HTTP_SESSIONS_PER_USER_MAX: Final = 100
 #: other limit. Beyond: the one that has been kept longest times out.
 KEPT_SESSIONS_MAX: Final = 50_000
 KEPT_SESSIONS_PER_USER_MAX: Final = 16
-#: Webhooks of one kind and shard that await their answers. Beyond: further ones wait, and say what
-#: is true at the time of sending.
+#: Requests of one worker for one kind of webhook and one namespace. Beyond: further webhooks wait,
+#: and say what is true when their turn comes.
+NOTIFICATIONS_PER_LANE_MAX: Final = 20
+#: Requests of one worker in all. Beyond: each kind and namespace has only one at a time.
 NOTIFICATIONS_IN_FLIGHT_MAX: Final = 500
-#: Timeout for the answer to a notification: the receiver's 15 s, plus time in a queue. Beyond: the
-#: attempt counts as failed.
+#: Timeout for the answer to a notification: the receiver's 15 s, and a margin for the driver.
+#: Beyond: the attempt counts as failed.
 NOTIFICATION_ANSWER_MS_MAX: Final = 20_000
 #: Delay before a failed notification is retried. It doubles from the minimum up to the maximum.
 NOTIFICATION_RETRY_MS_MIN: Final = 1_000
 NOTIFICATION_RETRY_MS_MAX: Final = 300_000
-#: Retries of one kind and shard since the receiver last accepted a webhook. Beyond: it counts as
-#: down, and gets one retry in this time, until it accepts any.
+#: Retries of one kind and namespace since the receiver last accepted such a webhook from a worker.
+#: Beyond: it counts as down, and gets one retry in this time, until it accepts any.
 NOTIFICATION_RETRIES_IN_A_ROW_MAX: Final = 500
 NOTIFICATION_PROBE_MS: Final = 500
 #: How long a notification is retried: three days. Beyond: it is given up as dead.
 NOTIFICATION_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
 #: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
 DEAD_NOTIFICATIONS_MAX: Final = 100
-#: The absence that a trigger may wait for, since a new replica counts from the start. It must be at
-#: least `Knobs.margin_ms`, in which a cut is noticed. Beyond: `bad_frame`.
-TRIGGER_AFTER_MS_MAX: Final = 3_600_000
+#: The absence that a trigger may wait for: 30 days. It must be at least `Knobs.margin_ms`, in which
+#: a cut is noticed. Beyond: `bad_frame`.
+TRIGGER_AFTER_MS_MAX: Final = 30 * 24 * 3_600_000
 #: Armed triggers with one user and room, and of one namespace in one shard. Beyond: `too_many`.
 TRIGGERS_PER_TARGET_MAX: Final = 1_000
 TRIGGERS_PER_SHARD_MAX: Final = 100_000

@@ -54,6 +54,7 @@ __all__ = [
     "Changed",
     "Detour",
     "ErasureReport",
+    "FileEnd",
     "GatewayReport",
     "GossipAck",
     "GossipDelta",
@@ -354,6 +355,16 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     sender: NodeId | None = None
 
 
+class FileEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The last save of a shard in one file (`core.replica.last_files`)."""
+
+    shards: int
+    shard: ShardId
+    at: _Wall
+    #: The replicas of the zone that were running then.
+    replicas: int
+
+
 class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """Records of a shard that the sender found on a disk (`core.replica.persistence`)."""
 
@@ -365,6 +376,8 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     completes: bool = False
     #: Without a number: whether the sender could not read all its files.
     is_partial: bool = False
+    #: Without a number: the shards in the files that it has read. Earlier releases name none.
+    files: list[FileEnd] = []
 
 
 class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

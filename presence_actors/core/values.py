@@ -136,7 +136,7 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since: WallMs | None = None
     #: As in `EntryValue`. Read it with `is_ephemeral`, since an end request has its `ref` here.
     ephemeral: bool | str | None = False
-    #: After a timeout, the holder's last contact with the device. Encoded only if set. An end
+    #: The last contact with the device, if the entry has outlasted it. Encoded only if set. An end
     #: request has its `text` here.
     heard_at: Annotated[int, msgspec.Meta(ge=0)] | str | None = None
 

@@ -1,7 +1,8 @@
 """Posts each notification to an app server as a signed request, and reports the result.
 
-`signing/webhooks.py` describes the signature, and retries are scheduled in
-`core/replica/webhooks/`.
+Each request starts at once, since a webhook can become untrue while it waits. How many are under
+way, pauses and retries are all decided in `core/replica/`. `signing/webhooks.py` describes the
+signature.
 """
 
 from __future__ import annotations
@@ -14,14 +15,12 @@ from collections.abc import Callable, Sequence
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Final
-from weakref import WeakValueDictionary
 
 import aiohttp
 import msgspec
 
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX
 from presence_actors.core.vocabulary import UserStatus
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.http_proxy import via_proxy
@@ -31,9 +30,7 @@ __all__ = ["WebhookSender", "body_of"]
 
 _log = logging.getLogger(__name__)
 
-#: The timeout of a request, and the concurrent requests for one kind of webhook and one namespace.
 _TIMEOUT_S: Final = 15.0
-_CONCURRENCY: Final = 20
 _REASON_CHARACTERS: Final = 200
 _OK_FIRST, _OK_END = 200, 300
 _MS_PER_SECOND: Final = 1_000
@@ -101,23 +98,10 @@ class WebhookSender:
         self._answered = answered
         self._clock: Clock = clock if clock is not None else SystemClock()
         self._session: aiohttp.ClientSession | None = None
-        #: A handler that hangs for one tenant, or for statuses, must not hold up the others.
-        self._lanes: WeakValueDictionary[tuple[type, str], asyncio.Semaphore] = (
-            WeakValueDictionary()
-        )
         self._tasks: set[asyncio.Task[None]] = set()
-        #: The ids of the notifications that are queued or in flight.
-        self._pending: set[str] = set()
-        #: Set permanently when the receiver responds with 410.
-        self._is_gone = False
-        #: The end of the pause that the receiver requested with `Retry-After`.
-        self._paused_until = 0
 
     def send(self, notify: Notify | NotifyGone) -> None:
-        """Queue a notification, unless it is already queued or in flight."""
-        if notify.id in self._pending:
-            return
-        self._pending.add(notify.id)
+        """Start the request for a notification."""
         task = asyncio.get_running_loop().create_task(self._deliver(notify))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -131,39 +115,13 @@ class WebhookSender:
             await self._session.close()
 
     async def _deliver(self, notify: Notify | NotifyGone) -> None:
-        name, queued_at = (type(notify), notify.namespace), self._clock.now().instant
-        lane = self._lanes.setdefault(name, asyncio.Semaphore(_CONCURRENCY))
-        try:
-            async with lane:
-                reason = self._refusal(queued_at) or await self._post(notify)
-        finally:
-            self._pending.discard(notify.id)
-        if reason:
-            _log.warning("NoticeRefused id=%s reason=%r", notify.id, f"webhook failed: {reason}")
-        self._answered(
-            NoticeAnswered(
-                notify.shard,
-                notify.id,
-                taken=not reason,
-                reason=reason,
-                retry_after_ms=max(0, self._paused_until - self._clock.now().instant),
-                is_gone=self._is_gone,
-            )
-        )
+        answer = await self._post(notify)
+        if not answer.taken:
+            reason = f"webhook failed: {answer.reason}"
+            _log.warning("NoticeRefused id=%s reason=%r", notify.id, reason)
+        self._answered(answer)
 
-    def _refusal(self, queued_at: int) -> str:
-        """Return why a webhook is not posted, or an empty string."""
-        if self._is_gone:
-            return "status 410: the receiver accepts no more notifications"
-        if self._clock.now().instant < self._paused_until:
-            return "the receiver requested a pause with Retry-After"
-        if self._clock.now().instant - queued_at > NOTIFICATION_ANSWER_MS_MAX:
-            # What it says may no longer be true. The replica checks that before its retry.
-            return "the receiver is too slow for the webhooks that wait"
-        return ""
-
-    async def _post(self, notify: Notify | NotifyGone) -> str:
-        """Post a notification. Return the reason for a failure, or an empty string."""
+    async def _post(self, notify: Notify | NotifyGone) -> NoticeAnswered:
         body = body_of(notify)
         timestamp = self._clock.now().wall // _MS_PER_SECOND
         signatures = [
@@ -176,27 +134,38 @@ class WebhookSender:
             "webhook-signature": " ".join(signatures),
         }
         if self._session is None:
-            timeout = aiohttp.ClientTimeout(total=_TIMEOUT_S)
-            self._session = aiohttp.ClientSession(timeout=timeout, middlewares=[via_proxy])
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0),  # Any limit would be a queue.
+                timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S),
+                middlewares=[via_proxy],
+            )
         try:
             # Do not follow redirects: the signed body must go to the configured URL only.
             async with self._session.post(
                 self._url, data=body, headers=headers, allow_redirects=False
             ) as response:
-                return self._handle_response(response)
+                return self._answer_in(response, notify)
         except TimeoutError:
-            return f"no answer within {_TIMEOUT_S:.0f} s"
+            reason = f"no answer within {_TIMEOUT_S:.0f} s"
         except (aiohttp.ClientError, OSError) as error:
-            return f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS]
+            reason = f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS]
+        return NoticeAnswered(notify.shard, notify.id, taken=False, reason=reason)
 
-    def _handle_response(self, response: aiohttp.ClientResponse) -> str:
+    def _answer_in(
+        self, response: aiohttp.ClientResponse, notify: Notify | NotifyGone
+    ) -> NoticeAnswered:
         if _OK_FIRST <= response.status < _OK_END:
-            return ""
-        self._is_gone |= response.status == HTTPStatus.GONE
-        now = self._clock.now()
-        wait_ms = retry_after_ms(response.headers.get("Retry-After", ""), wall=now.wall)
-        self._paused_until = max(self._paused_until, now.instant + wait_ms)
-        return f"status {response.status}"
+            return NoticeAnswered(notify.shard, notify.id, taken=True)
+        pause, wall = response.headers.get("Retry-After", ""), self._clock.now().wall
+        is_gone = response.status == HTTPStatus.GONE
+        return NoticeAnswered(
+            notify.shard,
+            notify.id,
+            taken=False,
+            reason=f"status {response.status}",
+            retry_after_ms=retry_after_ms(pause, wall=wall),
+            is_gone=is_gone,
+        )
 
 
 def retry_after_ms(text: str, *, wall: int) -> int:

@@ -160,6 +160,25 @@ CHANGES_WITH_TRIGGERS = [
 ]
 
 
+#: The same version with the progress of triggers: she is gone, is there, and was there at a stop.
+ABSENCE = triggers.Absence(AT + 9_000, AT + 5_000, "timeout", AT + 5, jumped_ms=4_000)
+CHANGES_WITH_PROGRESS = [
+    ShardChanges(
+        KEY,
+        [
+            triggers.progress_row(
+                triggers.progress_key(trigger.key), AT + 9_000, absence, heard_at=heard_at
+            )._replace(stamp=(AT << 16) + n, origin=W0)
+            for n, (trigger, absence, heard_at) in enumerate(
+                zip(_ARMED, (ABSENCE, None, None), (None, None, AT + 9_000), strict=False)
+            )
+        ],
+        VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+
+
 def as_changes(shards):
     """Return stored shards in the form of `CHANGES`."""
     return [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Self
 
@@ -22,6 +22,7 @@ class WebhookReceiver:
         key: The signing key, in the library's format.
         statuses: The statuses of the first responses. Later requests are accepted.
         headers: Headers to add to every response.
+        handler: Is awaited with the data of each request, before the response.
     """
 
     def __init__(
@@ -30,7 +31,9 @@ class WebhookReceiver:
         *,
         statuses: list[int] | None = None,
         headers: dict[str, str] | None = None,
+        handler: Callable[[dict[str, Any]], Awaitable[object]] | None = None,
     ) -> None:
+        self._handler = handler
         self._webhook = Webhook(key)
         self._headers = headers or {}
         self._statuses = list(statuses or [])
@@ -44,7 +47,7 @@ class WebhookReceiver:
         application.router.add_post("/hook", self._handle)
         self._runner = web.AppRunner(application, access_log=None)
         await self._runner.setup()
-        site = web.TCPSite(self._runner, "127.0.0.1", 0)
+        site = web.TCPSite(self._runner, "127.0.0.1", 0, backlog=1_000)
         await site.start()
         port = self._runner.addresses[0][1]
         self.url = f"http://127.0.0.1:{port}/hook"
@@ -94,5 +97,7 @@ class WebhookReceiver:
             status = self._statuses.pop(0) if self._statuses else 204
         name = request.headers["webhook-id"]
         self.requests.append((name, status, msgspec.json.decode(body)["data"]))
+        if self._handler is not None:
+            await self._handler(self.requests[-1][2])
         redirect = {"Location": "/hook"} if 300 <= status < 400 else {}
         return web.Response(status=status, headers={**self._headers, **redirect})

@@ -101,7 +101,7 @@ def _python():
         bare = [
             one.replace(annotation=one.empty, default=one.empty if one.default is one.empty else 0)
             for one in found
-            if one.name != "self"
+            if one.name != "self" and not one.name.startswith("_")
         ]
         awaited = " async" if inspect.iscoroutinefunction(value) else ""
         yield f"python {name}{awaited}{inspect.Signature(bare)}".replace("=0", "?")

@@ -51,6 +51,8 @@ class Club(Machines):
         self.posts: list[Post] = []
         #: Says whether the app accepts a webhook of either kind.
         self.accepts: Callable[[object], bool] = lambda _: True
+        #: Says how long its handler takes.
+        self.takes_ms: Callable[[object], int] = lambda _: 5
         self.attempts: list[object] = []
         self.notified, self._ids = self._take_webhook, count()
         self.run(6 * S)
@@ -59,7 +61,8 @@ class Club(Machines):
         self.attempts.append(notify)
         if (is_taken := self.accepts(notify)) and isinstance(notify, NotifyGone):
             self.posts.append(Post(self.elapsed_ms, zone_of(node), notify))
-        self.after(5, lambda: answer(NoticeAnswered(notify.shard, notify.id, is_taken, "404")))
+        answered = NoticeAnswered(notify.shard, notify.id, is_taken, "404")
+        self.after(self.takes_ms(notify), lambda: answer(answered))
 
     # The backend.
 
@@ -93,13 +96,13 @@ class Club(Machines):
         }
         return explain(standing, reports)
 
-    def stored(self) -> list:
-        """Return the triggers in all files."""
+    def stored(self, kind: str = "trigger/") -> list:
+        """Return the triggers in all files, or the records of another kind."""
         files = (file for disks in self.disk_on.values() for file in disks.files.values())
         rows = (
             row for file in files for one in file.shards.values() for row in one.records.values()
         )
-        return [row for row in rows if row.key[2].startswith("trigger/")]
+        return [row for row in rows if row.key[2].startswith(kind)]
 
     # The players.
 
@@ -121,10 +124,14 @@ class Club(Machines):
         for tab in tabs:
             tab.ask(Unset(topic=table_of(tab.name)))
 
+    def close_page(self, tab: Client) -> None:
+        self.say(tab, encode_client(Bye(linger_ms=15 * S)), bye=True)
+        tab.closed = True
+
     def next_page(self, tab: Client, gateway: int, *, away_ms: int) -> Client:
         """Close a page, and open another that resumes its session."""
-        self.say(tab, encode_client(Bye(linger_ms=15 * S)), bye=True)
-        tab.closed, old = True, tab.machine._handshake
+        self.close_page(tab)
+        old = tab.machine._handshake
         self.run(away_ms)
         page = self.client(tab.name, gateways=[gateway])
         page.machine._handshake.session = old.session
@@ -167,3 +174,7 @@ class Club(Machines):
         self.stand_up(tabs)
         self.holds(AFTER_MS)
         return self.frees(2 * S - AFTER_MS)
+
+
+def one_node(**knobs: int) -> Club:
+    return Club(machines=1, shards=2, **knobs)

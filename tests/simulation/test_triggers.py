@@ -6,22 +6,18 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.cli.act.rendering import explanation_lines
-from presence_actors.core.commands import Forget, Kick, Revoke, WhenGone
-from presence_actors.core.effects import Notify
+from presence_actors.core.commands import Choose, Forget, Kick, Revoke, WhenGone
+from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.limits import TRIGGER_AFTER_MS_MAX, TRIGGER_STUCK_MS
 from presence_actors.core.replica import trigger_orders
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.shared.rules import is_on
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
 from tests.long_runs import variants
-from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, table_of
+from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, one_node, table_of
 from tests.simulation.steering import frames_to, in_room
 
 pytestmark = pytest.mark.simulation
-
-
-def one_node(**knobs: int) -> Club:
-    return Club(machines=1, shards=2, **knobs)
 
 
 # In a calm.
@@ -96,6 +92,58 @@ def test_a_trigger_without_a_room_waits_for_offline_and_hiding_looks_the_same(go
     assert all(0 <= one.notify.left_at - left_at < 100 for one in club.frees(2 * S - AFTER_MS))
     statuses = [one for one in club.attempts if isinstance(one, Notify)]
     assert {one.reason for one in statuses if one.status == "offline"} == {"left"}
+
+
+@pytest.mark.parametrize("status", ["", "dnd", "invisible"])
+def test_a_job_that_writes_the_intent_of_an_absent_user_delays_no_trigger(status) -> None:
+    club = one_node()
+    club.grant(room=None)
+    for tab in club.sit(0):
+        tab.ask(Bye())
+    for number in range(AFTER_MS // S - 1):
+        club.holds(S)
+        for user in PLAYERS:
+            club.act("a/g0", Choose(user, Intent(status=status, text=f"mail {number}")))
+    club.frees(2 * S - AFTER_MS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("going", "reason"),
+    [
+        ("closes", "left"),
+        ("browses", "left"),
+        ("silence", "timeout"),
+        pytest.param("crash", "gateway_lost", marks=pytest.mark.long),
+    ],
+)
+def test_left_at_is_her_last_contact_but_the_count_starts_at_the_leave(going, reason) -> None:
+    club = Club(machines=3 if going == "crash" else 1, shards=2)
+    kinds = [{}, {"user": None}, *[{"room": None}] * (going != "browses")]
+    for fields in kinds:
+        club.grant(**fields)
+    tabs = club.sit(2 if going == "crash" else 0)
+    for tab in tabs:
+        tab.ask(Set(topic=table_of(tab.name), meta={"move": "e4"}))
+    club.run(100)
+    went_at = club.now.wall
+    for tab in tabs:
+        if going == "browses":
+            club.next_page(tab, 0, away_ms=100)
+        elif going == "closes":
+            club.close_page(tab)
+        elif going == "silence":
+            tab.freeze()
+        else:
+            tab.vanish()
+    club.restart(ZONE[2:] * (going == "crash"))
+    waits_ms = 15 * S if reason == "left" else 75 * S
+    club.holds(waits_ms + AFTER_MS - 2 * S)
+    club.run(10 * S)
+    assert [one.notify.reason for one in club.posts] == [reason] * len(kinds) * len(PLAYERS)
+    for one in club.posts:
+        assert abs(one.notify.left_at - went_at) < S
+        assert one.notify.at >= went_at + waits_ms + AFTER_MS - S
 
 
 @pytest.mark.parametrize(
@@ -252,7 +300,7 @@ def test_a_call_is_answered_only_once_a_crash_cannot_lose_it() -> None:
     club.grant()
     club.restart(ZONE[:1])
     club.holds(75 * S)
-    club.frees(reason="gateway_lost")
+    club.frees(reason=None)
 
 
 @pytest.mark.long
@@ -394,6 +442,23 @@ def test_a_retry_is_dropped_if_she_has_returned_meanwhile() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("room", [table_of("ann"), None])
+def test_each_leave_has_one_id_and_waits_for_no_backoff_of_an_earlier_one(room) -> None:
+    club = one_node()
+    club.accepts = lambda _: False
+    club.call(WhenGone("seat", "ann", room, AFTER_MS))
+    ids = []
+    for span_ms in (AFTER_MS + 35 * S, AFTER_MS + 3 * S):
+        tab = club.sit(0)[0]
+        club.attempts.clear()
+        tab.ask(Bye())
+        club.run(span_ms)
+        ids.append([one.id for one in club.attempts if isinstance(one, NotifyGone)])
+    assert all(len(some) > 1 and len({*some}) == 1 for some in ids)
+    assert ids[0][0] != ids[1][0]
+
+
+@pytest.mark.slow
 def test_operators_learn_which_triggers_are_stuck_and_why() -> None:
     club = one_node()
     club.accepts = lambda _: False
@@ -419,7 +484,7 @@ def test_operators_learn_which_triggers_are_stuck_and_why() -> None:
     [
         (WhenGone("seat"), "a user, a room or both"),
         (WhenGone("seat", "ann", after_ms=3_499), "from 3.5 s"),
-        (WhenGone("seat", "ann", after_ms=TRIGGER_AFTER_MS_MAX + 1), "to 3600 s"),
+        (WhenGone("seat", "ann", after_ms=TRIGGER_AFTER_MS_MAX + 1), "to 30 days"),
     ],
 )
 def test_a_call_that_makes_no_sense_is_refused(command, words) -> None:

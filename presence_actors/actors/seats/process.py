@@ -40,7 +40,7 @@ from presence_actors.actors.takeover_reports import SEAT_SUBJECT, SeatState
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
-from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of, tagged, zone_of
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.certificates import LinkTls
@@ -124,7 +124,7 @@ class SeatRuntime:
         clock = SystemClock()
         self.born = clock.now()
         self.node = mint_node_id(
-            seat.node_name, start_wall_ms=self.born.wall, random_64=secrets.randbits(64)
+            seat.node_name, start_wall_ms=self.born.wall, random_64=tagged(secrets.randbits(64))
         )
         self._seat = seat
         self.ray_node = ray_node

@@ -4,14 +4,16 @@ Start with `machine`, which has a handler for each message, and then read `write
 imports from one above it.
 
 * A process: `worker` runs its replicas. `authorship` screens their messages, `persistence` and
-  `disk_writer` connect them to the disk, and `coverage` compares them with another zone's.
+  `disk_writer` connect them to the disk, `last_files` looks for a lost file, and `coverage`
+  compares them with another zone's.
 * One replica: `machine`.
 * Its steps: `writer` writes rows and publishes changes. `reachability` decides when the replica is
   synced and which nodes are silent, and `departure` when it may go. `trigger_orders` sets and
   cancels triggers.
 * Its neighbours and records: `peers`, `gateways` and `records`; for explanations, `row_history`.
 * What app servers are told: `webhooks`.
-* What all parts share: `context`, and `store` with the two maps and the clock.
+* What all parts share: `context`, `store` with the two maps and the clock, and the worker's `lanes`
+  for webhooks.
 
 A change must keep the machine contract and invariants A3 to A10 of ARCHITECTURE.md. They are tested
 in `tests/unit/core/replica`, `tests/property` and `tests/simulation`.

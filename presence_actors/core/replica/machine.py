@@ -59,6 +59,7 @@ from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.departure import Departure, membership_of
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
+from presence_actors.core.replica.lanes import Kind, Lanes, Waiter
 from presence_actors.core.replica.peers.gossip import Gossip, GossipReceiver, Peer
 from presence_actors.core.replica.reachability import Reachability, Readiness
 from presence_actors.core.replica.records.adoption import records_to_compact, sessions_since
@@ -101,20 +102,23 @@ class ReplicaMachine:
         awaited: WorkerReturns | None = None,
         began: Instant | None = None,
         shards: int = 1,
+        _lanes: Lanes | None = None,
     ) -> None:
         is_ready = first and not has_disk
         returns = awaited or WorkerReturns(knobs, now)
         memory = ShardMemory(returns, now.instant if began is None else began, now, is_first=first)
         reach = Reach(ready=is_ready, origins={}, holders={}, zones={}, memory=memory.verdict)
         store = self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
-        context = Context(node, shard, knobs, store, now, is_ready, reach, returns, shards)
+        #: A worker gives the turns in the lanes that it shares among its replicas.
+        lanes, self._gives_turns = _lanes or Lanes(), _lanes is None
+        context = Context(node, shard, knobs, store, now, is_ready, reach, returns, lanes, shards)
         self._context = context
         self._replicas = replicas
         self._history = history
 
         liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
         records = DurableRecords(context, liveness.news, has_webhooks=speaks, has_disk=has_disk)
-        self._records = records
+        self._records, self._progress = records, records.progress
         self.erasure = records.erasure
         gossip = self._gossip = Gossip(node, shard, store, knobs, now)
         if has_disk:
@@ -141,6 +145,8 @@ class ReplicaMachine:
         #: When to look next for rows that the horizon allows to drop.
         self._next_cleanup = self._due = now.instant
         self._wall_clock = WallClock()
+        if is_ready:
+            self._progress.note_synced(is_alone=True)
 
     # The machine contract.
 
@@ -154,6 +160,7 @@ class ReplicaMachine:
             case ClusterChanged():
                 self._on_cluster(event)
             case NoticeAnswered():
+                self._context.lanes.note_answer(event, now.instant)
                 if self._records.webhooks is not None:
                     self._records.webhooks.note_answer(event)
             case DeadlineReached():
@@ -233,8 +240,8 @@ class ReplicaMachine:
                 self._gossip.note_ack(sender, message, now)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
-        has_webhooks = self._records.webhooks is not None
-        has_output = self._context.effects or has_webhooks or self.is_sending
+        has_work = self._records.webhooks is not None or self._progress.has_work
+        has_output = self._context.effects or has_work or self.is_sending
         self._due = min(self._due, now.instant if has_output else self._gossip.next_round)
         return True
 
@@ -276,18 +283,21 @@ class ReplicaMachine:
             self._forget()
         if (result := receiver.merge(transfer, sender, delta)) is None:
             return
+        if delta.map == DURABLE:
+            peer.has_more_records = delta.more
         # The only peer needs no round for its own rows.
         self._writer.publish(delta.map, result, gossips=len(self._gossip) > 1)
         if delta.urgent:
             receiver.answer(sender, delta.map, delta.transfer, accepted=True)
         if not self._context.is_ready and self._readiness.note_delta(peer, delta):
-            self._become_ready()
+            self._become_ready(is_alone=False)
             self._gossip.want_idle_round(self._context.now)  # Gateways wait for its sweep.
 
-    def _become_ready(self) -> None:
+    def _become_ready(self, *, is_alone: bool) -> None:
         self._readiness.note_ready()
         self.awaits_handover = False
         self.note_records_complete()
+        self._progress.note_synced(is_alone=is_alone)
         self._writer.write_urgent(self._records.take_early_intents())
         if self._records.webhooks is not None:
             self._records.webhooks.note_all()
@@ -387,6 +397,9 @@ class ReplicaMachine:
             self._erase()
         for origin in self._store.take_new_origins():
             self._reachability.note_origin(origin)
+        # Before the round, so that a peer gets the progress with its rows, and writes none itself.
+        if not self._progress.is_idle:
+            self._keep_progress()
         if now.instant >= self._gossip.next_round:
             self._round()
         webhooks = self._records.webhooks
@@ -395,7 +408,7 @@ class ReplicaMachine:
         self._due = min(due, notify_at or due, self.erasure.deadline() or due)
         if self._writer.owes_old_intents and self._context.reach.ready:
             self._writer.send_old_intents()
-        if self._attached.send_changes(self._context):
+        if self._attached.send_changes(self._context) or self._progress.has_work:
             self._due = now.instant
         effects, self._context.effects = self._context.effects, []
         return effects
@@ -417,6 +430,13 @@ class ReplicaMachine:
         self._writer.end(self.erasure.sweep(self._context.now), LeaveReason.ERASED)
         self._writer.write_urgent(self.erasure.take_receipts(self._context.now))
 
+    def _keep_progress(self) -> None:
+        """Look at the changes that concern triggers, and write or drop their progress."""
+        self._progress.run_due()
+        if self._store.is_clock_usable(self._context.now):
+            self._writer.write_urgent(self._progress.take_records())
+        self.erasure.drop(self._progress.take_needless())
+
     def _notify(self, webhooks: Webhooks) -> Instant | None:
         """Send the webhooks that are due, write their records, and return when more are due."""
         context, now = self._context, self._context.now
@@ -424,14 +444,36 @@ class ReplicaMachine:
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
+        is_behind = self._progress.armed and (
+            self._stall_guard.is_active(now.instant) or self._gossip.awaits_records(now)
+        )
+        # Without the record of an acceptance, a check in this tick would send that status again.
+        self._write_webhook_records(webhooks)
         webhooks.run_due(
             is_synced=context.is_ready and is_current,
+            is_up_to_date=not is_behind,
             is_sender=is_sender,
             found_dead_at=self._liveness.found_dead_at,
         )
-        if self._store.is_clock_usable(now):
+        if self._gives_turns:
+            context.lanes.run_due(now.instant, webhooks.take_turn)
+        self._write_webhook_records(webhooks)
+        context.effects += context.lanes.take_started()
+        due = (webhooks.deadline(), context.lanes.deadline() if self._gives_turns else None)
+        return min((at for at in due if at is not None), default=None)
+
+    def _take_turn(self, waiter: Waiter, now: Now) -> None:
+        """Use a place that has become free between two ticks."""
+        self._context.now = now
+        if (webhooks := self._records.webhooks) is not None:
+            webhooks.take_turn(waiter)
+            # The answer may come before the next tick, and needs the record of its notification.
+            if waiter.kind is Kind.STATUS:
+                self._write_webhook_records(webhooks)
+
+    def _write_webhook_records(self, webhooks: Webhooks) -> None:
+        if self._store.is_clock_usable(self._context.now):
             self._writer.write_urgent(webhooks.take_records())
-        return webhooks.deadline()
 
     def _round(self) -> None:
         """Send peers their deltas. In an idle round, do the upkeep first and add promises."""
@@ -479,7 +521,7 @@ class ReplicaMachine:
             self._end_orphans(overdue)
         is_alone = self._readiness.is_alone(awaits_handover=self.awaits_handover)
         if is_alone and not self._gossip.all_lack_records():
-            self._become_ready()
+            self._become_ready(is_alone=True)
         self._reachability.update(is_alone=is_alone, may_stamp=may_stamp)
 
     def _end_orphans(self, overdue: list[NodeId]) -> None:

@@ -10,17 +10,19 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from crdt import Key, Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Discard, Save, Send
 from presence_actors.core.events import ClusterChanged, DiskRead
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of, zone_of
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import HANDOVER_ROWS_MAX
 from presence_actors.core.messages import (
     DURABLE,
+    FileEnd,
     Handover,
     HandoverAck,
     Layout,
@@ -28,13 +30,14 @@ from presence_actors.core.messages import (
     Worker,
 )
 from presence_actors.core.replica.disk_writer import DiskWriter
+from presence_actors.core.replica.last_files import ends_of, lacks_a_file
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import outdated_intents
 from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 from presence_actors.core.shared.rules import is_marker
-from presence_actors.core.shared.triggers import home_of
+from presence_actors.core.shared.triggers import home_of, progress_in_file
 from presence_actors.core.stored import Sessions, ShardKey, StoredShard
 
 __all__ = ["Persistence", "batches_by_shard"]
@@ -49,6 +52,7 @@ class Persistence:
         shards: The number of shards.
         replicas: The number of replicas of each shard.
         knobs: The timing settings.
+        ended: When the cluster's previous run ended, if that is known.
     """
 
     def __init__(
@@ -59,11 +63,11 @@ class Persistence:
         shards: int,
         replicas: int,
         knobs: Knobs,
+        ended: WallMs | None = None,
     ) -> None:
-        self._node = node
+        self._node, self._knobs, self._ended = node, knobs, ended
         self._hosted = hosted
         self._shards = shards
-        self._ended_intent_ms = knobs.ended_intent_ms
         self.writer = DiskWriter(hosted, shards=shards)
         self._sender = HandoverSender(node, shards=shards, replicas=replicas, knobs=knobs)
         self._receiver = HandoverReceiver(hosted, self.writer, knobs)
@@ -73,6 +77,10 @@ class Persistence:
         self._has_read = False
         #: Whether that lacked a file, or a part of one.
         self._is_partial = False
+        #: How the shards in the files of that read end.
+        self._file_ends: list[FileEnd] = []
+        #: Triggers that were stored in the wrong shard. They are dropped once handed over.
+        self._misplaced: list[tuple[ReplicaMachine, list[Row]]] = []
         #: The shards of an operator's start, until every worker has handed its records over.
         self._vouched: set[ShardId] = set()
         #: The shards of the worker's own file that are still to be loaded or found to be strays.
@@ -128,6 +136,8 @@ class Persistence:
         if not self._has_read:
             self._unloaded = {stored.key: stored for stored in event.own}
             self._is_partial = event.is_partial
+            zone = zone_of(self._node)
+            self._file_ends = ends_of([*event.own, *event.strays], zone, self._knobs)
         elif event.is_own_read:
             self._strays.extend(event.own)
             for stored in event.own:
@@ -156,13 +166,13 @@ class Persistence:
         replica.erasure.dropped += outdated
         if not outdated and replica.load(stored.records, stored.vector, now):
             self.writer.note_loaded(replica.shard)
-            self._sender.add(last_seen_records(stored), now)
+            self._sender.add([*last_seen_records(stored), *progress_in_file(stored)], now)
         else:
             self._strays.append(stored)
         return len(stored.records) > 0
 
     def _outdated(self, stored: StoredShard, now: Now) -> list[Key]:
-        return outdated_intents(stored, now.wall, ended_intent_ms=self._ended_intent_ms)
+        return outdated_intents(stored, now.wall, ended_intent_ms=self._knobs.ended_intent_ms)
 
     def note_started(self) -> None:
         """Record that all replicas have started, so that the remaining shards are strays."""
@@ -178,7 +188,7 @@ class Persistence:
         elif isinstance(message, HandoverAck):
             self._sender.note_ack(sender, message, now)
             if self.has_started and not self._strays and self._sender.is_done(name):
-                return [Send(name, [Handover(is_partial=self._is_partial)])]
+                return [Send(name, [Handover(is_partial=self._is_partial, files=self._file_ends)])]
         return []
 
     def deadline(self, now: Now) -> Instant | None:
@@ -198,9 +208,11 @@ class Persistence:
             stored = self._strays.popleft()
             outdated = set(self._outdated(stored, now))
             records = (row for row in stored.records if row.key not in outdated)
-            self._sender.add([*records, *last_seen_records(stored)], now)
+            self._sender.add([*records, *last_seen_records(stored), *progress_in_file(stored)], now)
             if stored.vector and stored.key.shards == self._shards:
                 self._sender.complete(stored.key.shard, now)
+        if self._misplaced and self._sender.is_done() and self._sender.is_all_saved:
+            self._drop_misplaced()
         effects: list[Send | Save | Discard] = [*self._hand_over(now)]
         has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
         save = self.writer.take_save(now, has_strays=has_strays, syncs=self._receiver.owes_acks)
@@ -209,6 +221,18 @@ class Persistence:
         if has_strays:
             effects += self._take_discard(now)
         return effects
+
+    def forward_misplaced(self, replica: ReplicaMachine, records: list[Row], now: Now) -> None:
+        """Hand over the triggers that a replica has found, and that belong to other shards."""
+        self._sender.add(records, now)
+        self._misplaced.append((replica, records))
+
+    def _drop_misplaced(self) -> None:
+        """Drop the copies in the wrong shards. Otherwise each start would arm them again."""
+        while self._misplaced:
+            replica, records = self._misplaced.pop()
+            stored = {row.key: replica.maps()[DURABLE].get(row.key) for row in records}
+            replica.erasure.drop([*filter(None, stored.values())])
 
     def _hand_over(self, now: Now) -> list[Send]:
         """Return the batches, acknowledgements and questions that are due."""
@@ -222,6 +246,13 @@ class Persistence:
         sends = self._deliver_own(sends, now)
         for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
             replica.awaits_handover = False
+            replica._progress.lacks_a_file = lacks_a_file(  # noqa: SLF001  # it is not released
+                replica.shard,
+                chain.from_iterable(self._receiver.finished.values()),
+                shards=self._shards,
+                stopped_at=self._ended,
+                knobs=self._knobs,
+            )
             is_vouched_for = replica.shard in self._vouched and not self._receiver.is_partial
             if is_vouched_for and replica.lacks_records:
                 replica.note_records_complete()
@@ -404,7 +435,8 @@ class HandoverReceiver:
         self._writer = writer
         self._ask_ms = knobs.gossip_idle_ms
         self._adopted: dict[NodeId, _Adopted] = {}
-        self._finished: set[NodeName] = set()
+        #: The workers that have no more, each with the files that it has read.
+        self.finished: dict[NodeName, list[FileEnd]] = {}
         #: Set for good by a worker that could not read all its files.
         self.is_partial = False
         self._next_question = Instant(0)
@@ -413,7 +445,7 @@ class HandoverReceiver:
         """Adopt a batch. If the replica cannot stamp, the sender repeats it."""
         replica = self._replicas.get(batch.shard)
         if not batch.number:
-            self._finished.add(name_of(sender))
+            self.finished[name_of(sender)] = batch.files
             self.is_partial |= batch.is_partial
         elif replica is not None and replica.may_stamp(now):
             replica.adopt(batch.records, now)
@@ -424,11 +456,11 @@ class HandoverReceiver:
 
     def note_moved(self) -> None:
         """Start over after a replica has come or gone. Senders repeat unacknowledged batches."""
-        self._adopted, self._finished = {}, set()
+        self._adopted, self.finished = {}, {}
 
     def awaited(self, workers: Sequence[Worker]) -> list[NodeName]:
         """Return the workers that may have more. A worker that has never run has read no file."""
-        return [one.name for one in workers if one.has_started and one.name not in self._finished]
+        return [one.name for one in workers if one.has_started and one.name not in self.finished]
 
     def has_acks(self, now: Now) -> bool:
         """Return whether a batch is saved, or is waiting for a disk that is in trouble."""

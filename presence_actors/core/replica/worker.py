@@ -87,6 +87,7 @@ from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.core.replica.gateways.attendance import Attendance
+from presence_actors.core.replica.lanes import Lanes, Waiter
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.peers.zones import ZoneDirectory
 from presence_actors.core.replica.persistence import Persistence
@@ -142,11 +143,12 @@ class WorkerMachine:
         self._first_shards: set[ShardId] | None = None
         #: {shard that this incarnation has dropped: the id of its last replica here}.
         self._dropped: dict[ShardId, NodeId] = {}
-        self._disk = (
-            Persistence(node, self._replicas, shards=shards, replicas=replicas, knobs=knobs)
-            if has_disk
-            else None
-        )
+        self._disk: Persistence | None = None
+        if has_disk:
+            self._disk = Persistence(
+                node, self._replicas, shards=shards, replicas=replicas, knobs=knobs, ended=ended
+            )
+        self._lanes = Lanes()
         #: {shard: deadline of its replica}, cached so that idle replicas need not be polled.
         self._deadlines: dict[ShardId, Instant] = {}
         #: The replicas with changes that wait for room in a stream. They run on every tick.
@@ -186,10 +188,8 @@ class WorkerMachine:
                 self._on_directory(event, batch)
             case PeerLinked(node=node):
                 batch.take(self._zones.greet(node))
-            case NoticeAnswered(shard=shard) if shard in self._replicas:
-                self._dispatch(shard, event)
             case NoticeAnswered():
-                pass
+                self._on_answer(event, batch)
             case DeadlineReached():
                 self._tick(batch)
             case DiskRead() | SaveAnswered() | FlushRequested() | OpenRequested():
@@ -297,6 +297,28 @@ class WorkerMachine:
         """Return whether no save is under way or overdue."""
         disk = self._disk
         return disk is None or not disk.has_started or disk.writer.is_flushed(now)
+
+    def _on_answer(self, answer: NoticeAnswered, batch: _Batch) -> None:
+        """Give the free place to the next webhook. Waiting for a tick would slow a crowd down."""
+        now = self._now.instant
+        # After a stall, the replicas must first find out that their news is old.
+        is_late = self._due is not None and now - self._due >= self._knobs.stall_ms
+        if answer.shard in self._replicas:
+            self._dispatch(answer.shard, answer)
+        else:
+            self._lanes.note_answer(answer, now)
+        if not is_late:
+            self._give_turns(batch)
+        self._tick_by(self._lanes.deadline())
+
+    def _give_turns(self, batch: _Batch) -> None:
+        self._lanes.run_due(self._now.instant, self._give_turn)
+        batch.take(self._lanes.take_started())
+
+    def _give_turn(self, waiter: Waiter) -> None:
+        if (replica := self._replicas.get(waiter.shard)) is not None:
+            replica._take_turn(waiter, self._now)  # noqa: SLF001  # a public member would be released
+            self._wake(waiter.shard)
 
     def _on_disk(self, event: DiskEvent) -> None:
         disk, now = self._disk, self._now
@@ -438,6 +460,7 @@ class WorkerMachine:
             awaited=self._returns,
             began=self._started if is_from_start else None,
             shards=self._shards,
+            _lanes=self._lanes,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
             disk.vouch_for(replica)
@@ -497,6 +520,10 @@ class WorkerMachine:
                 self._sending[shard] = None
             if disk is not None and (position := replica.urgent_position):
                 disk.writer.note_urgent(shard, position)
+            if disk is not None and (progress := replica._progress).misplaced:  # noqa: SLF001
+                disk.forward_misplaced(replica, progress.take_misplaced(), now)
+        if self._notifies:
+            self._give_turns(batch)
         batch.take(self._streams.take_segments(now.instant))
         for gateway, beat in () if self._unstarted else beats:
             batch.take([Send(name_of(gateway), [self._beat_ack(gateway, None, beat)])])
@@ -508,6 +535,7 @@ class WorkerMachine:
         deadlines = (
             self._starts_by,
             self._history.deadline(),
+            self._lanes.deadline(),
             min(self._deadlines.values(), default=None),
             self._streams.deadline(now.instant),
             None if disk is None else disk.deadline(now),

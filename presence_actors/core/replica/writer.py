@@ -16,6 +16,7 @@ moved to another gateway, and an `invisible` intent that lost to an older one is
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import filterfalse
 
 import msgspec
 
@@ -35,6 +36,7 @@ from presence_actors.core.replica.records.user_records import unsettled_intents
 from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.store import Interest, MergeResult
 from presence_actors.core.shared.end_requests import end_request_of
+from presence_actors.core.shared.rules import is_progress
 from presence_actors.core.values import (
     FOR_ALL,
     EndValue,
@@ -103,8 +105,11 @@ class Writer:
         rows = [row for row, _ in result.rows]
         if which == DURABLE and (void := self._erasure.drop_arrived(rows, now)):
             rows = [row for row in rows if row.key not in void]
-        if self._records.webhooks is not None and is_ready:
-            self._records.webhooks.note(which, rows)
+        if is_ready:
+            progress = self._records.progress
+            (progress.note_entries if which == PRESENCE else progress.note_records)(rows)
+            if self._records.webhooks is not None:
+                self._records.webhooks.note(which, rows)
         self._gather(which, rows)
         if which == PRESENCE:
             self._check_holders(result.rows)
@@ -151,14 +156,15 @@ class Writer:
         if not self._store.is_clock_usable(self._context.now):
             self.deferred_ends.update((row.key, reason) for row in rows)
             return
+        contacts = [*map(self._last_contact, rows)]
         tombstones = [
-            row._replace(status=REMOVED, holder="", value=self._end_value(row, reason))
-            for row in rows
+            row._replace(status=REMOVED, holder="", value=self._end_value(row, reason, heard_at))
+            for row, heard_at in zip(rows, contacts, strict=True)
         ]
         self.write(PRESENCE, tombstones)
         departures = [
-            (tombstone, self._last_contact(row))
-            for tombstone, row in zip(tombstones, rows, strict=True)
+            (tombstone, heard_at)
+            for tombstone, row, heard_at in zip(tombstones, rows, contacts, strict=True)
             if self._erasure.leaves_last_seen(tombstone, row)
         ]
         self.write(DURABLE, self._records.for_departures(departures))
@@ -212,7 +218,7 @@ class Writer:
     def write_adopted(self, records: Sequence[Row]) -> None:
         """Write many records in columns. Even without any, all records so far become urgent."""
         if records:
-            result = self._store.write_records(records, self._context.now, self.interest())
+            result = self._store.write_records(records, self._context.now, self.interest(DURABLE))
             self.publish(DURABLE, result)
         self.save_soon()
 
@@ -223,7 +229,8 @@ class Writer:
                 row for row in rows if not self._store.is_too_old_to_forward(row, self._context.now)
             ]
         else:
-            rows = self._records.retention.admit(rows, self._context.now)
+            # A gateway is not told of progress, so its copy may be outdated.
+            rows = self._records.retention.admit(filterfalse(is_progress, rows), self._context.now)
         self.publish(which, self._store.merge_forwarded(which, rows, self._context.now))
 
     def end_unannounced(self, attachment: AttachedGateway) -> None:
@@ -275,25 +282,30 @@ class Writer:
 
     # Details of publishing.
 
-    def interest(self) -> Interest | None:
-        """Return which changes of a large delta concern gateways. Webhooks need all of them."""
-        notifies = self._records.webhooks is not None and self._context.is_ready
-        return None if notifies else self._attached.interest(self._store.presence.columns.hasher)
+    def interest(self, which: int) -> Interest | None:
+        """Return which changes of a large delta concern gateways.
+
+        Webhooks and armed triggers need all of them, and any record may be a new trigger.
+        """
+        records = self._records
+        wants_all = which == DURABLE or records.webhooks is not None or records.progress.watches
+        if wants_all and self._context.is_ready:
+            return None
+        return self._attached.interest(self._store.presence.columns.hasher)
 
     def _gather(self, which: int, rows: Iterable[Row]) -> None:
         for row in rows:
             if which == DURABLE and row.holder == FOR_ALL:
                 for gateway in self._attached:
                     gateway.gather_for_all(row)
-            else:
+            elif which == PRESENCE or not is_progress(row):
                 for watcher in self._attached.watchers_of(row.key[0]):
                     watcher.gather(which, row)
 
     def publish_gone(self, rows: Sequence[Row]) -> None:
         """Send watchers the live rows that were dropped without a tombstone."""
         self.drops += bool(rows)
-        if self._records.webhooks is not None:
-            self._records.webhooks.triggers.note_entries(rows)
+        self._records.progress.note_entries(rows)
         for row in rows:
             for watcher in self._attached.watchers_of(row.key[0]):
                 watcher.gather_gone(row)
@@ -318,14 +330,17 @@ class Writer:
         )
         return min((at for at in contacts if at is not None), default=self._context.now.wall)
 
-    def _end_value(self, row: Row, reason: LeaveReason) -> bytes:
+    def _end_value(self, row: Row, reason: LeaveReason, heard_at: WallMs) -> bytes:
         """Return a tombstone's value. A kick that the holder could not carry out is its reason."""
         entry = decode_entry(row.value)
         kick = end_request_of(self._store.presence.get, row, since=entry.since)
         if kick is not None and kick.reason == LeaveReason.KICKED:
             reason = kick.shown_reason
-        since = None if reason == LeaveReason.ERASED else entry.since
-        return encode_value(EndValue(reason, since=since, ephemeral=entry.ephemeral))
+        if reason == LeaveReason.ERASED:
+            return encode_value(EndValue(reason, ephemeral=entry.ephemeral))
+        return encode_value(
+            EndValue(reason, since=entry.since, ephemeral=entry.ephemeral, heard_at=heard_at)
+        )
 
 
 def _seen_at(tombstone: Row, stored: Row | None, wall: WallMs) -> WallMs:

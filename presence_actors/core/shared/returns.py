@@ -5,13 +5,15 @@
 The holder of a lost session asks that of `Returns`, with what the client needs in a calm:
 
 * A gateway asks for a connection that has closed: `grace_connection_ms`.
-* A replica asks for the entries of a dead gateway: `lost_grace_ms`.
+* A replica asks for the entries of a dead gateway: `lost_grace_ms` (`is_overdue`).
 * A replica that starts empty has lost sessions that it cannot name, and asks once for them all:
   `restart_ms`. Watchers, lists and webhooks all go by its answer (`ShardMemory`).
-* A replica asks for a user who has no entry where a trigger expects her: the trigger's `after`.
+* A replica asks for a user who has no entry where a trigger expects her: the trigger's `after`
+  (`hold_of`). And it asks for whose `offline` no webhook may go yet (`awaited`).
 
 `heard_at` is the time up to which there is news of every server that can have clients, since she
-may have resumed at any of them. If a silent one is found dead, she gets as long as its own clients.
+may have resumed at any of them. If a silent one is found dead, she gets as long as its own clients,
+unless her `Trace` shows that she was not there.
 
 `kept_out_until` is set by `GatewayReturns.keep_out`, the one call for all that keeps clients out.
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
@@ -26,6 +28,7 @@ wall clock shortens no wait.
 
 from __future__ import annotations
 
+import enum
 import sys
 from typing import Final, NamedTuple
 
@@ -34,8 +37,19 @@ from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.ids import NodeId, ShardId, name_of, started_wall
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Beat, Memory, Roster
+from presence_actors.core.triggers import Wait
 
-__all__ = ["LONG_AGO", "GatewayReturns", "News", "Returns", "ShardMemory", "WorkerReturns"]
+__all__ = [
+    "LONG_AGO",
+    "Awaited",
+    "GatewayReturns",
+    "Hold",
+    "News",
+    "Returns",
+    "ShardMemory",
+    "Trace",
+    "WorkerReturns",
+]
 
 LONG_AGO: Final = -sys.maxsize
 
@@ -47,6 +61,34 @@ class News(NamedTuple):
     heard_at: int
     #: When a silent gateway was last found dead.
     found_dead_at: int = LONG_AGO
+
+
+class Trace(enum.Enum):
+    """What is known of how a client went. It says which dead gateways may have had her since."""
+
+    #: She has said goodbye, or her entry was seen to end. None has.
+    LEFT = enum.auto()
+    #: Her connection or her gateway was lost. She may have resumed at one that died after that.
+    LOST = enum.auto()
+    #: She was not seen to go, so her join may have died with any, however long ago she was due.
+    NONE = enum.auto()
+
+
+class Awaited(enum.Enum):
+    """Which of a shard's users without an entry may yet return."""
+
+    NOBODY = enum.auto()
+    #: Those whose last session has not been seen to end: it has left no row, or has moved.
+    UNTRACED = enum.auto()
+    EVERYBODY = enum.auto()
+
+
+class Hold(NamedTuple):
+    """Why the user of a trigger has not had her chance to return."""
+
+    cause: Wait
+    #: The `heard_at` that ends it. None if it holds up all users whose time is over no sooner.
+    until: int | None = None
 
 
 class Returns:
@@ -77,16 +119,35 @@ class Returns:
         """Return until when clients that were kept out may still return."""
         raise NotImplementedError
 
-    def due(self, lost_at: int, needs_ms: int, now: Now, found_dead_at: int = LONG_AGO) -> int:
+    def due(
+        self,
+        lost_at: int,
+        needs_ms: int,
+        now: Now,
+        found_dead_at: int = LONG_AGO,
+        trace: Trace = Trace.LOST,
+    ) -> int:
         """Return when a client will have had her chance, unless something else happens."""
-        usual = lost_at + needs_ms
-        moved = found_dead_at + self._knobs.lost_grace_ms if found_dead_at >= lost_at else usual
+        usual, moved = lost_at + needs_ms, found_dead_at + self._knobs.lost_grace_ms
+        may_have_moved = trace is Trace.LOST and found_dead_at >= lost_at
         latest = usual + self._knobs.unreachable_ms_max
-        return min(max(usual, moved, self.kept_out_until(now)), latest)
+        due = min(max(usual, moved if may_have_moved else usual, self.kept_out_until(now)), latest)
+        return max(due, moved) if trace is Trace.NONE else due
 
-    def has_had_chance(self, lost_at: int, needs_ms: int, news: News, now: Now) -> bool:
+    def has_had_chance(
+        self, lost_at: int, needs_ms: int, news: News, now: Now, trace: Trace = Trace.LOST
+    ) -> bool:
         """Return whether a client that was lost then would have been seen by now."""
-        return news.heard_at >= self.due(lost_at, needs_ms, now, news.found_dead_at)
+        return news.heard_at >= self.due(lost_at, needs_ms, now, news.found_dead_at, trace)
+
+    def is_overdue(self, silent_ms: int, dead_at: int | None, news: News, now: Now) -> bool:
+        """Return whether the clients of a silent gateway, which may be dead, are given up."""
+        needs_ms = self._knobs.lost_grace_ms
+        is_too_long = silent_ms >= self._knobs.unreachable_ms_max
+        if dead_at is None:
+            return is_too_long
+        has_waited = is_too_long and now.instant - dead_at >= needs_ms
+        return has_waited or self.has_had_chance(dead_at, needs_ms, news, now)
 
     def note_refusals(self, left_ms: int, now: Now) -> None:
         """Record how long the clients that another process knows as turned away may still take."""
@@ -190,10 +251,49 @@ class WorkerReturns(Returns):
         """Return `awaits_ms` for a `BeatAck`."""
         return max(0, self._refused_until - now.instant)
 
-    def withheld_until(self, shard: ShardId | None) -> int:
-        """Return until when a gateway may keep the users of a shard, or of any, out of rooms."""
-        lacked_at = (at for one, at in self._lacked_at.items() if shard in (None, one))
-        return max(lacked_at, default=LONG_AGO) + self._knobs.margin_ms
+    def hold_of(
+        self,
+        due: int,
+        trace: Trace,
+        own: ShardId | None,
+        news: News,
+        memory: Memory | None,
+        now: Now,
+    ) -> Hold | None:
+        """Return what still holds up a trigger whose `after` was over at `due`, if anything.
+
+        A gateway that lacks a user's `own` shard writes her to no room, so she is awaited then too.
+        For a trigger that waits for an empty room, that is None, and any shard counts.
+        """
+        if news.heard_at == LONG_AGO:
+            return Hold(Wait.CONTACT)
+        if memory is Memory.LACKING or not self.has_had_chance(due, 0, news, now, Trace.LEFT):
+            return Hold(Wait.RETURNS)
+        returns_until = self.due(due, 0, now, news.found_dead_at, trace)
+        lacked_at = (at for shard, at in self._lacked_at.items() if own in (None, shard))
+        until = max(returns_until, max(lacked_at, default=LONG_AGO) + self._knobs.margin_ms)
+        if until <= news.heard_at:
+            return None
+        return Hold(Wait.RETURNS if returns_until > news.heard_at else Wait.SHARD, until)
+
+    def awaited(
+        self,
+        noticed_at: int,
+        mark: WallMs | None,
+        found_dead_at: int,
+        memory: Memory | None,
+        now: Now,
+    ) -> Awaited:
+        """Return whose `offline` must wait for a webhook. Others get one, with any `mark`.
+
+        `noticed_at` is when the latest silence was noticed, even if it is over.
+        """
+        if memory is Memory.LACKING:
+            return Awaited.EVERYBODY
+        is_silent = mark is not None and now.wall - mark < self._knobs.unreachable_ms_max
+        may_return = now.instant < self.due(noticed_at, 0, now, found_dead_at)
+        is_calm = memory is Memory.WHOLE and not (is_silent or may_return)
+        return Awaited.NOBODY if is_calm else Awaited.UNTRACED
 
     def _heard(self, now: Now) -> dict[NodeId, _Gateway]:
         recently = now.instant - 2 * self._knobs.unreachable_after_ms

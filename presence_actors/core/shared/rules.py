@@ -17,6 +17,7 @@ kind                   in the topic of    meaning
                                           (`core.replica.records.erasure`)
 ``activity/NAME``      the user           An app server has set or cleared an activity
 ``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
+``progress/ROOM``      a user, or `ALL`   Since when and how the user of triggers is gone
 =====================  =================  ==================================================
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
@@ -85,6 +86,7 @@ __all__ = [
     "HIDDEN_FROM",
     "HIDES",
     "LAST_SEEN_PRIVATE",
+    "PROGRESS",
     "REVOKED",
     "REVOKED_ID",
     "REVOKED_ROOM",
@@ -105,6 +107,7 @@ __all__ = [
     "is_activity",
     "is_marker",
     "is_on",
+    "is_progress",
     "is_revocation",
     "is_rule",
     "is_trigger",
@@ -132,6 +135,7 @@ FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
 ACTIVITY: Final = "activity/"
 TRIGGER: Final = "trigger/"
+PROGRESS: Final = "progress/"
 #: Stands for all users of a namespace. No user id has a control character.
 ALL: Final = UserId("\x1f")
 
@@ -175,6 +179,11 @@ def is_revocation(row: Row) -> bool:
 def is_trigger(row: Row) -> bool:
     """Return whether a durable record is a trigger, armed or ended."""
     return row.key[2].startswith(TRIGGER)
+
+
+def is_progress(row: Row) -> bool:
+    """Return whether a durable record is the progress of triggers."""
+    return row.key[2].startswith(PROGRESS)
 
 
 def _other_user_in(kind: str) -> str | None:

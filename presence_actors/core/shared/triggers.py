@@ -5,32 +5,49 @@ user is `ALL` if it waits for an empty room, and its room is empty if it waits f
 
 Like any rule it has its user's topic, so that earlier releases can save it, and a marker erases it.
 But it is stored in the shard of its *home*, the topic whose rows it depends on.
+
+The triggers of one user and room share a record of *progress*, of the kind `progress/ROOM`, in the
+same shard. It says that she is there, or since when and how she is gone. Its epoch is twice the
+time of that event, plus one. It is a record of its own, so that no progress can outrank the end of
+a trigger.
 """
 
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable, Iterator
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
 
 from crdt import Key, Origin, Row, Stamp
-from presence_actors.core.ids import Topic, UserId
+from presence_actors.core.ids import Topic, UserId, is_worker, keeps_progress
 from presence_actors.core.instants import WallMs
-from presence_actors.core.shared.rules import ALL, TRIGGER, rule_key
+from presence_actors.core.shared.rules import ALL, PROGRESS, TRIGGER, is_progress, made_by, rule_key
+from presence_actors.core.stored import StoredShard
 
 __all__ = [
+    "Absence",
     "Outcome",
     "TriggerValue",
+    "absence_in",
     "armed",
     "ended",
     "home_of",
+    "last_contact_in",
     "names_in",
+    "progress_in_file",
+    "progress_key",
+    "progress_row",
     "trigger_in",
     "trigger_key",
+    "unrecorded_until",
+    "without_progress",
 ]
 
 _SEPARATOR: Final = "\x1f"
+_IN_ROOMS: Final = (TRIGGER, PROGRESS)
 
 
 class Outcome(enum.StrEnum):
@@ -84,7 +101,8 @@ def home_of(key: Key) -> Topic:
     >>> home_of(trigger_key("default", "seat-1", "eve", "room:table"))
     'default/room:table'
     """
-    room = names_in(key)[2] if key[2].startswith(TRIGGER) else None
+    kind = key[2]
+    room = kind.partition("/")[2].partition(_SEPARATOR)[0] if kind.startswith(_IN_ROOMS) else None
     return Topic(f"{key[0].partition('/')[0]}/{room}" if room else key[0])
 
 
@@ -110,3 +128,91 @@ def ended(
         trigger_in(record), ended_at=at, outcome=outcome, reason=reason, left_at=left_at
     )
     return Row(record.key, Stamp(0), Origin(""), record.epoch | 1, 1, "", _ENCODER.encode(value))
+
+
+# Progress.
+
+
+class Absence(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Since when a user is gone from a room or is `offline`, or a room is empty."""
+
+    #: When the count of `after` began, for the triggers that were set by then.
+    since: WallMs
+    #: When her last entry ended, or 0 if that is not known. It tells one leave from the next.
+    ended_at: WallMs = WallMs(0)
+    reason: str | None = None
+    #: The last contact.
+    left_at: WallMs | None = None
+    #: How far the wall clock has jumped ahead during this absence. `since` has been moved along,
+    #: but the times at which the triggers were set are that much too early.
+    jumped_ms: int = 0
+
+
+class _ProgressValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of a record of progress. Its first fields are those of any rule."""
+
+    ends: None
+    instead: None
+    #: None while she is there.
+    absence: Absence | None
+    #: If she was there when a file was last saved: that time.
+    heard_at: WallMs | None = None
+
+
+_PROGRESS_DECODER: Final = msgspec.msgpack.Decoder(_ProgressValue)
+
+
+def progress_key(trigger: Key) -> Key:
+    """Return the key of a trigger's progress.
+
+    >>> progress_key(trigger_key("default", "seat-1", "eve", "room:table"))
+    ('default/user:eve', 'eve', 'progress/room:table')
+    """
+    return *trigger[:2], PROGRESS + (names_in(trigger)[2] or "")
+
+
+def progress_row(
+    key: Key, at: int, absence: Absence | None, *, heard_at: WallMs | None = None
+) -> Row:
+    """Return the unstamped progress for an event at this time. Without an absence, she is there."""
+    value = _ENCODER.encode(_ProgressValue(None, None, absence, heard_at))
+    return Row(key, Stamp(0), Origin(""), 2 * at + 1, 1, "", value)
+
+
+def absence_in(progress: Row) -> Absence | None:
+    """Decode a record of progress. Return None if she is there."""
+    return _PROGRESS_DECODER.decode(progress.value).absence
+
+
+def last_contact_in(progress: Row) -> WallMs | None:
+    """Return until when a user was there before a restart, if a record of progress says so."""
+    return _PROGRESS_DECODER.decode(progress.value).heard_at
+
+
+def without_progress(records: Iterable[Row]) -> Iterator[Row]:
+    """Yield the records that a backup may have. Its users may have returned since it was taken."""
+    return filterfalse(is_progress, records)
+
+
+def unrecorded_until(contacts: Iterable[tuple[str, int]]) -> WallMs:
+    """Return the last activity of the workers among these that keep no progress, or else 0."""
+    old = (at for node, at in contacts if is_worker(node) and not keeps_progress(node))
+    return WallMs(max(old, default=0))
+
+
+def progress_in_file(stored: StoredShard) -> Iterator[Row]:
+    """Yield unstamped records of what the end of a file adds to its progress.
+
+    A user who was there was so until then, whatever a replica behind a cut has seen before. And if
+    an earlier release has served since a record was written, its count begins anew.
+    """
+    contacts = stored.sessions.contacts
+    ended_at, floor = max(contacts.values(), default=0), unrecorded_until(contacts.items())
+    for place, key in enumerate(stored.records.keys):
+        if not key[2].startswith(PROGRESS):
+            continue
+        record = stored.records.row(place)
+        if made_by(record) < floor:
+            yield progress_row(key, floor, Absence(floor))
+        elif made_by(record) < ended_at and absence_in(record) is None:
+            yield progress_row(key, ended_at, None, heard_at=WallMs(ended_at))

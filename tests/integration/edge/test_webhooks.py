@@ -52,20 +52,6 @@ async def test_any_status_but_2xx_is_a_failure(play: Play, status: int) -> None:
         assert len(receiver.requests) == 1
 
 
-async def test_a_queued_notification_is_posted_once(play: Play) -> None:
-    """The machine may send it again while it is still queued."""
-    async with WebhookReceiver(KEY) as receiver:
-        queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
-        sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
-        sender.send(NOTIFY)
-        sender.send(NOTIFY)
-        assert (await queue.get()).taken
-        sender.send(NOTIFY)
-        assert (await queue.get()).taken
-        await sender.close()
-        assert len(receiver.requests) == 2
-
-
 @pytest.mark.parametrize(
     ("keys", "reason"),
     [([b"x" * 32], "status 401"), ([b"x" * 32, KEY], ""), ([KEY, b"x" * 32], "")],
@@ -81,20 +67,13 @@ async def test_a_receiver_takes_what_any_of_the_keys_has_signed(
 @pytest.mark.parametrize(
     ("status", "headers", "is_gone"), [(410, {}, True), (503, {"Retry-After": "60"}, False)]
 )
-async def test_410_and_retry_after_suspend_further_requests(
+async def test_410_and_retry_after_are_reported_to_the_machine(
     play: Play, status: int, headers: dict[str, str], is_gone: bool
 ) -> None:
-    """This applies to other notifications too."""
     async with WebhookReceiver(KEY, statuses=[status], headers=headers) as receiver:
-        queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
-        sender = WebhookSender(receiver.url, [KEY], answered=queue.put_nowait)
-        for name in ("first", "second"):
-            sender.send(msgspec.structs.replace(NOTIFY, id=name))
-            answer = await queue.get()
-            assert (answer.taken, answer.is_gone) == (False, is_gone)
-            assert is_gone or 50_000 < answer.retry_after_ms <= 60_000
-        await sender.close()
-        assert [name for name, _, _ in receiver.requests] == ["first"]
+        (answer,) = await answers(receiver.url, NOTIFY)
+    assert (answer.taken, answer.is_gone) == (False, is_gone)
+    assert answer.retry_after_ms == (0 if is_gone else 60_000)
 
 
 async def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None:
@@ -107,26 +86,10 @@ async def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None
     assert len(answer.reason) <= 200
 
 
-async def test_many_at_once_are_all_answered(play: Play) -> None:
-    """Only a bounded number are in flight at a time."""
-    async with WebhookReceiver(KEY) as receiver:
-        notices = [msgspec.structs.replace(NOTIFY, id=f"n{number}") for number in range(100)]
+async def test_each_request_starts_at_once_however_many_are_under_way(play: Play) -> None:
+    """The receiver answers none before it has them all. aiohttp's pool would admit only 100."""
+    notices = [msgspec.structs.replace(NOTIFY, id=f"n{number}") for number in range(150)]
+    barrier = asyncio.Barrier(len(notices))
+    async with WebhookReceiver(KEY, handler=lambda _data: barrier.wait()) as receiver:
         found = await answers(receiver.url, *notices)
-        assert sorted(answer.id for answer in found) == sorted(n.id for n in notices)
-        assert all(answer.taken for answer in found)
-
-
-async def test_a_handler_that_hangs_for_one_tenant_holds_up_no_other(play: Play) -> None:
-    queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
-    sender = WebhookSender("http://127.0.0.1:1/", [KEY], answered=queue.put_nowait)
-
-    async def post(notify: Notify) -> str:
-        return "" if notify.namespace == NOTIFY.namespace else await asyncio.Future()
-
-    sender._post = post
-    for index in range(600):
-        sender.send(msgspec.structs.replace(NOTIFY, id=f"{index:08x}", namespace="hung"))
-    sender.send(NOTIFY)
-    async with asyncio.timeout(STEP_SECONDS):
-        assert (await queue.get()).id == NOTIFY.id
-    await sender.close()
+    assert sorted(answer.id for answer in found if answer.taken) == sorted(n.id for n in notices)

@@ -7,8 +7,10 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import time
 import venv
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -309,6 +311,31 @@ def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, ne
             watched.leave()
             until(lambda: len(freed()) == 3, within_s=100, what="both seats are freed")
             assert sorted(freed()) == ["hers", "never came", "seat"]
+
+
+@pytest.mark.parametrize("old", RELEASES[4:], indirect=True)
+def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home) -> None:
+    (home / "hook").touch(mode=0o600)
+    (home / "hook").write_bytes(KEY)
+    users, after_s, posted_at, left_at = [f"user{index}" for index in range(12)], 40, {}, {}
+
+    async def note(data: dict) -> None:
+        posted_at.setdefault(data.get("id"), time.monotonic())
+
+    with WebhookReceiver(KEY, handler=note).in_thread() as app, contextlib.ExitStack() as stack:
+        urls = up(old, home, f"--webhook {app.url} --webhook-key-file hook")
+        backend = stack.enter_context(Backend(urls, key=KEY))
+        rooms = {one: stack.enter_context(client(urls, one)).join(f"of-{one}") for one in users}
+        for user in users:
+            backend.when_gone(user, user=user, room=f"of-{user}", after_s=after_s)
+        rolling = stack.enter_context(ThreadPoolExecutor()).submit(new.run, home, ROLL)
+        for user, room in rooms.items():  # Before, while and after each node restarts.
+            left_at[user] = time.monotonic()
+            room.leave()
+            time.sleep(3)
+        rolling.result()
+        until(lambda: posted_at.keys() >= {*users}, within_s=2 * after_s, what="all fire")
+    assert min(posted_at[user] - left_at[user] for user in users) >= after_s
 
 
 def test_the_old_examples_run_with_either_python_client_against_this_gateway(old):

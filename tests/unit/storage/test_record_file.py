@@ -19,7 +19,13 @@ from presence_actors.core.shared.rules import (
     goodbye_in,
     is_on,
 )
-from presence_actors.core.shared.triggers import names_in, trigger_in
+from presence_actors.core.shared.triggers import (
+    absence_in,
+    home_of,
+    last_contact_in,
+    names_in,
+    trigger_in,
+)
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
@@ -32,11 +38,13 @@ from presence_actors.storage.record_file import (
 )
 from presence_actors.storage.tables import write_changes
 from tests.golden.records import (
+    ABSENCE,
     AT,
     CHANGES,
     CHANGES_IN_ZONES,
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
+    CHANGES_WITH_PROGRESS,
     CHANGES_WITH_TIMES,
     CHANGES_WITH_TRIGGERS,
     CHANGES_WITH_VERSIONS,
@@ -138,6 +146,17 @@ def test_a_file_with_triggers_opens_for_ever(tmp_path: Path) -> None:
     ]
     execute(path, "UPDATE rules SET user = 'bob' WHERE user = '007'")
     assert "invalid records: 1 trigger" in read_only(path).damage
+
+
+def test_a_file_with_the_progress_of_triggers_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "progress.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert [shard] == CHANGES_WITH_PROGRESS
+    assert [(home_of(row.key), absence_in(row), last_contact_in(row)) for row in shard.records] == [
+        ("default/room:table", ABSENCE, None),
+        ("default/user:eve", None, None),
+        ("default/room:table", None, AT + 9_000),
+    ]
 
 
 @pytest.mark.slow

@@ -53,7 +53,7 @@ class TriggerCommands:
         if command.cancels or least_ms <= command.after_ms <= TRIGGER_AFTER_MS_MAX:
             return None
         error = (
-            f"after is {command.after_ms / 1_000:g} s; give from {least_ms / 1_000:g} s, in which "
-            f"a silent server is noticed, to {TRIGGER_AFTER_MS_MAX // 1_000} s"
+            f"after is {command.after_ms / 1_000:.12g} s; give from {least_ms / 1_000:g} s, in "
+            f"which a silent server is noticed, to {TRIGGER_AFTER_MS_MAX // 86_400_000} days"
         )
         return Err(code=ErrorCode.BAD_FRAME, message=error)

@@ -187,7 +187,16 @@ def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
 class SessionEntry:
     """A session's entry in a room, or in the user's own topic with its activities as meta."""
 
-    __slots__ = ("epoch", "is_kept", "is_unseen", "meta", "profile", "profile_at", "since")
+    __slots__ = (
+        "epoch",
+        "heard_at",
+        "is_kept",
+        "is_unseen",
+        "meta",
+        "profile",
+        "profile_at",
+        "since",
+    )
 
     def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
         self.epoch = epoch
@@ -198,6 +207,8 @@ class SessionEntry:
         #: Whether the credentials keep the room while the user is invisible, and whether the row
         #: is written to the room's `unseen_topic` for that reason.
         self.is_kept = self.is_unseen = False
+        #: While its room is unconfirmed: the last contact with the page that was in it.
+        self.heard_at: WallMs | None = None
 
 
 class Session:
@@ -365,11 +376,14 @@ class Session:
         """Return whether the session has posted since a withdrawal at `until`, which voids it."""
         return self.posted is not None and reason == LeaveReason.LEFT and until < self.posted
 
-    def unconfirm_rooms(self, due: Instant) -> None:
+    def unconfirm_rooms(self, due: Instant, now: Now) -> None:
         """Require the client to restate its rooms by then, or by the time that each already has.
 
         Otherwise a user who keeps opening pages would leave none of their rooms.
         """
+        for room in self.rooms():
+            if room not in self.unconfirmed:
+                self.entries[room].heard_at = self.heard_at(now)
         self.unconfirmed = {one: min(due, self.unconfirmed.get(one, due)) for one in self.rooms()}
 
     def note_return(self, now: Instant) -> None:

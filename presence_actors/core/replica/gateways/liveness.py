@@ -248,7 +248,7 @@ class GatewayLiveness:
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""
-        self.silent, overdue, knobs = {}, [], self._knobs
+        self.silent, overdue = {}, []
         if self.has_lapses:
             self._count_lapses(now)
         due = {
@@ -262,14 +262,12 @@ class GatewayLiveness:
         self._hiding = due.keys() - dead
         for gateway, contact in due.items():
             contact.note(Finding.ENDED if gateway in dead else Finding.TIMED_OUT, now)
-        news, needs_ms = self.news(now), knobs.lost_grace_ms
+        news = self.news(now)
         for gateway, contact in sorted(due.items()):
             silent_ms = now.instant - contact.at
             unheard_ms = min(silent_ms, now.instant - (contact.reported_at or contact.at))
-            is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max
-            if gateway in dead:
-                is_overdue &= now.instant - contact.since >= needs_ms
-                is_overdue |= self._returns.has_had_chance(contact.since, needs_ms, news, now)
+            dead_at = contact.since if gateway in dead else None
+            is_overdue = self._returns.is_overdue(unheard_ms - self._after_ms, dead_at, news, now)
             # No evidence will come from a zone without a roster.
             is_over = is_overdue and self._rosters[zone_of(gateway)] is None
             if (is_over or self._has_ended(gateway)) and not has_entries(gateway):

@@ -15,6 +15,7 @@ neither their components (A3) nor reports on their gateways.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -58,6 +59,8 @@ class Peer:
         #: Whether its last promise came late, and whether either direction of the link is late.
         self.is_late = self.is_slow = False
         self.ready = False
+        #: Whether the last delta of records that we have merged was not the last of its transfer.
+        self.has_more_records = False
         #: The zones to which the peer is the bridge of its own zone.
         self.bridges: tuple[ZoneId, ...] = ()
         #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
@@ -387,6 +390,11 @@ class Gossip:
         """Return whether every local peer has sent us all its durable records."""
         return all(peer.has_sent_records for _, peer in self._local)
 
+    def awaits_records(self, now: Now) -> bool:
+        """Return whether a peer that we hear is in the middle of sending us its records."""
+        peers = self._peers.values()
+        return any(peer.has_more_records and not self._is_silent(peer, now) for peer in peers)
+
     def all_lack_records(self) -> bool:
         """Return whether no replica of our zone has found the shard in a file."""
         return self.lacks_records and all(peer.lacks_records for _, peer in self._local)
@@ -547,7 +555,7 @@ class GossipReceiver:
     """
 
     def __init__(
-        self, context: Context, gossip: Gossip, interest: Callable[[], Interest | None]
+        self, context: Context, gossip: Gossip, interest: Callable[[int], Interest | None]
     ) -> None:
         self._context = context
         self._store = context.store
@@ -599,8 +607,9 @@ class GossipReceiver:
     def merge(self, transfer: Transfer, sender: NodeId, delta: GossipDelta) -> MergeResult | None:
         """Merge a delta and return its changes. If it is refused, answer so and return None."""
         refused_before = self._store.deltas_refused
+        interest = partial(self._interest, delta.map)
         result = self._store.merge(
-            delta, self._context.now, resync=transfer.resync, interest=self._interest
+            delta, self._context.now, resync=transfer.resync, interest=interest
         )
         if result is None:
             if self._store.deltas_refused > refused_before:

@@ -22,6 +22,7 @@ from presence_actors.core.replica.records.user_records import (
     intents_to_repeat,
     records_of_last_seen,
 )
+from presence_actors.core.replica.webhooks.progress import Progress
 from presence_actors.core.replica.webhooks.sender import Webhooks
 from presence_actors.core.shared.returns import News
 from presence_actors.core.shared.rules import has_ended
@@ -32,7 +33,7 @@ __all__ = ["DurableRecords"]
 
 
 class DurableRecords:
-    """Connects the erasure, retention, webhooks and `invisible` intents of one replica."""
+    """Connects a replica's erasure, retention, triggers, webhooks and `invisible` intents."""
 
     def __init__(
         self, context: Context, news: Callable[[Now], News], *, has_webhooks: bool, has_disk: bool
@@ -44,8 +45,9 @@ class DurableRecords:
             name_of(context.node), store, knobs, has_disk=has_disk, on_dropped=self._on_dropped
         )
         markers = self.erasure.markers
+        self.progress = Progress(context, markers)
         #: None if webhooks are disabled.
-        self.webhooks = Webhooks(context, markers, news) if has_webhooks else None
+        self.webhooks = Webhooks(context, markers, self.progress, news) if has_webhooks else None
         self.retention = Retention(store.durable, knobs, zone if has_webhooks else None)
         self.invisible = InvisibleIntents(markers)
         #: What the file had at the start.
@@ -140,5 +142,7 @@ class DurableRecords:
 
     def _on_dropped(self, records: list[Row]) -> None:
         self.invisible.drop(records)
+        if self._context.is_ready:
+            self.progress.note_records(records)
         if self.webhooks is not None:
             self.webhooks.note_dropped(records)

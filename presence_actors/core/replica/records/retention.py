@@ -26,6 +26,7 @@ from presence_actors.core.limits import REPEAT_MS_MAX
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.webhooks.ledger import is_known_offline
 from presence_actors.core.shared.rules import changed_at, is_on, is_trigger
+from presence_actors.core.shared.triggers import without_progress
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -145,7 +146,7 @@ def records_to_restore(
     left_out = 0
     for stored in backup:
         outdated = set(outdated_intents(stored, wall, ended_intent_ms=ended_intent_ms))
-        rows += (row for row in stored.records if row.key not in outdated)
+        rows += (row for row in without_progress(stored.records) if row.key not in outdated)
         rows += last_seen_records(stored)
         left_out += len(outdated)
     greatest = {row.key: row for row in sorted(rows, key=lambda row: row.epoch)}

@@ -1,4 +1,4 @@
-"""Reads from a replica's maps whether a trigger's user is gone, and how she left."""
+"""Reads from a replica's maps whether a trigger's user is there, or how she left."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from typing import Final, NamedTuple
 
 from crdt import Key, Row, VersionVector
 from crdt.hlc import stamp_wall
-from presence_actors.core.ids import started_wall, unseen_topic
+from presence_actors.core.ids import unseen_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.replica.webhooks.user_rows import UserRows
+from presence_actors.core.replica.webhooks.user_rows import UserRows, last_contact
+from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.rules import ALL, Markers
-from presence_actors.core.values import LeaveReason, decode_end
+from presence_actors.core.values import decode_end
 
-__all__ = ["Absence", "Absences", "Target"]
+__all__ = ["Absences", "Leave", "Target", "is_of_status"]
 
 #: What a trigger looks at: a room or a user's own topic, and a user or `ALL`.
 Target = tuple[str, str]
@@ -25,16 +26,19 @@ _NOTHING: Final = VersionVector()
 _SMALL_ROOM: Final = 32
 
 
-class Absence(NamedTuple):
-    """The last leave since a trigger was set, as far as it is known."""
+class Leave(NamedTuple):
+    """The last leave that the maps know of."""
 
+    #: When her last entry ended, which may be a timeout and a grace period after `left_at`.
+    ended_at: WallMs = WallMs(0)
     reason: str | None = None
+    #: The last contact.
     left_at: WallMs | None = None
 
-    @property
-    def is_traced(self) -> bool:
-        """Whether she was seen to leave. Otherwise her join may be at a gateway without news."""
-        return self.left_at is not None and self.reason != LeaveReason.REPLACED
+
+def is_of_status(target: Target) -> bool:
+    """Return whether a target is a user's own topic, and not a room."""
+    return target[0].partition("/")[2].startswith("user:")
 
 
 @dataclass(slots=True)
@@ -47,9 +51,9 @@ class _Index:
 class Absences:
     """Answers for the triggers of one replica."""
 
-    def __init__(self, store: ShardStore, users: UserRows, markers: Markers) -> None:
+    def __init__(self, store: ShardStore, markers: Markers) -> None:
         self._presence = store.presence
-        self._users = users
+        self._users = UserRows(store, markers)
         self._markers = markers
         self._indexes: dict[str, _Index] = {}
 
@@ -68,26 +72,38 @@ class Absences:
         for topic in (room, unseen_topic(room)):
             self._indexes.pop(topic, None)
 
-    def of_user(self, target: Target, set_at: WallMs, wall: WallMs) -> Absence | None:
-        """Return how a user went `offline`, or None if she has not. Hiding is a goodbye."""
-        users = self._users
-        if users.is_visible(target, wall):
-            return None
-        reason, at = users.goodbye(target, wall)
-        is_since = at is not None and (at >= set_at or users.has_ended_since(target, set_at, wall))
-        return Absence(reason, at) if is_since else Absence()
+    def is_hidden(self, target: Target, wall: WallMs) -> bool:
+        """Return whether the rows of a target must have no effect, which would tell of them."""
+        return is_of_status(target) and self._users.is_hidden(target, wall)
 
-    def in_room(self, target: Target, set_at: WallMs) -> Absence | None:
-        """Return how a user, or the last of all, left a room; None if somebody is there."""
+    def look(self, target: Target, wall: WallMs, *, was_there: bool) -> Row | Leave:
+        """Return an entry by which she, or anybody of `ALL`, is there. Otherwise the last leave."""
+        if is_of_status(target):
+            return self._of_user(target, wall, was_there=was_there)
         room, user = target
         rows = [*self._rows(room, user), *self._rows(unseen_topic(room), user)]
-        if any(row.live and not self._markers.ends(row) for row in rows):
-            return None
-        last = max((row for row in rows if not row.live), key=lambda row: row.stamp, default=None)
-        if last is not None and stamp_wall(last.stamp) >= set_at:
-            return Absence(decode_end(last.value).reason, WallMs(stamp_wall(last.stamp)))
-        began = min(map(started_wall, self._presence.vector.origins()), default=0)
-        return Absence(LeaveReason.GATEWAY_LOST if set_at < began else None)
+        if live := [row for row in rows if row.live and not self._markers.ends(row)]:
+            return max(live, key=lambda row: row.stamp)
+        return _last_leave(rows)
+
+    def _of_user(self, target: Target, wall: WallMs, *, was_there: bool) -> Row | Leave:
+        """Look at her status. Hiding is a goodbye, and a hidden session leaves no trace."""
+        users = self._users
+        if (entry := users.visible_entry(target, wall)) is not None:
+            return entry
+        reason, last_seen = users.goodbye(target, wall)
+        leave = Leave(last_seen or WallMs(0), reason, last_seen)
+        chosen_at = users.visibility_chosen_at(target, wall)
+        if users.is_hidden(target, wall):
+            # The replica that dated her goodbye may not have had her session.
+            return leave._replace(ended_at=max(leave.ended_at, chosen_at)) if was_there else leave
+        rows = users.session_rows(target)
+        seen = _last_leave(row for row in rows if stamp_wall(row.stamp) > chosen_at)
+        is_last = seen.left_at is not None and seen.left_at >= (last_seen or 0)
+        # Her entries can say that she hides before her intent has arrived.
+        newest = max((stamp_wall(row.stamp) for row in rows if was_there), default=0)
+        ended_at = WallMs(max(seen.ended_at, leave.ended_at, newest))
+        return (seen if is_last else leave)._replace(ended_at=ended_at)
 
     def _rows(self, topic: str, user: str) -> Iterable[Row]:
         if user != ALL and (index := self._indexes.get(topic)) is not None:
@@ -100,3 +116,13 @@ class Absences:
             for row in rows:
                 self.note(row)
         return [row for row in rows if row.key[1] == user]
+
+
+def _last_leave(rows: Iterable[Row]) -> Leave:
+    """Return the leave among tombstones. As for `last_seen`, the last contact gives the reason."""
+    ended = [row for row in rows if not (row.live or is_end_request(row))]
+    if not ended:
+        return Leave()
+    last = max(ended, key=lambda row: (last_contact(row), row.stamp))
+    ended_at = stamp_wall(max(row.stamp for row in ended))
+    return Leave(WallMs(ended_at), decode_end(last.value).reason, last_contact(last))

@@ -13,10 +13,13 @@ _NOTHING: Final = VersionVector()
 
 
 class LogReader:
-    """A pass along a map's change log. A row that changes meanwhile may be left out."""
+    """A pass along a map's change log. A row that changes meanwhile may be left out.
 
-    def __init__(self, source: LWWMap, *, step: int) -> None:
-        self._source, self._step = source, step
+    With `kinds`, it takes only the records whose kinds begin with one of these.
+    """
+
+    def __init__(self, source: LWWMap, *, step: int, kinds: tuple[str, ...] = ("",)) -> None:
+        self._source, self._step, self._kinds = source, step, kinds
         self._reached = self._last = 0
 
     @property
@@ -32,7 +35,12 @@ class LogReader:
         """Return the next rows."""
         if self.is_done:
             return ()
-        rows, self._reached, _ = self._source.missing(
+        columns = self._source.columns
+        numbers, self._reached, _ = columns.missing_rows(
             _NOTHING, after=self._reached, limit=self._step
         )
-        return rows
+        if (ids := columns.entries.table.ids) is not None and len(numbers):
+            # Building a row costs far more than a look at its key.
+            keys = ids.take(numbers).tolist()
+            numbers = numbers[[key[2].startswith(self._kinds) for key in keys]]
+        return self._source.rows_at(numbers)

@@ -8,7 +8,7 @@ A notification reports a new status (online, away, dnd, offline) once it has las
 * Nothing is sent while a user is unreachable, or the replica is not synced or has old news.
 * No `offline` is sent while the user may yet return (`core.shared.returns`).
 * During a silence an `offline` has a mark, and is confirmed when the silence ends.
-* A retry always has the current status.
+* An attempt has the status of the moment in which its request starts.
 * A forgotten user gets one last `offline`, and no more until signing up again.
 """
 
@@ -25,9 +25,9 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.ids import zone_of
 from presence_actors.core.instants import Instant, Now, WallClock
-from presence_actors.core.limits import NOTIFICATION_RETRY_MS_MIN
-from presence_actors.core.messages import DURABLE, PRESENCE, Memory
+from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.context import Context
+from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Delivery, Stage
 from presence_actors.core.replica.webhooks.farewells import Farewell
 from presence_actors.core.replica.webhooks.ledger import (
@@ -39,7 +39,7 @@ from presence_actors.core.replica.webhooks.ledger import (
 from presence_actors.core.replica.webhooks.log_reader import LogReader
 from presence_actors.core.replica.webhooks.user_rows import UserKey, UserRows, user_of
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.shared.returns import LONG_AGO
+from presence_actors.core.shared.returns import LONG_AGO, Awaited
 from presence_actors.core.shared.rules import Markers, is_rule
 from presence_actors.core.shared.silence import Silence
 from presence_actors.core.values import (
@@ -71,14 +71,6 @@ class _Notice(NamedTuple):
     is_farewell: bool = False
 
 
-class _Awaited(NamedTuple):
-    """Which absent users may yet return."""
-
-    everybody: bool = False
-    #: Those whose last session has not been seen to end: it has left no row, or has moved.
-    untraced: bool = False
-
-
 class Notifications:
     """Tracks the notifications that a replica sends, or would send if it were the sender."""
 
@@ -86,7 +78,9 @@ class Notifications:
         self._context = context
         self._rows = UserRows(context.store, markers)
         self._ledger = Ledger(context, self._rows, markers)
-        self._deliveries: Deliveries[UserKey, _Notice] = Deliveries()
+        self._deliveries = Deliveries[UserKey, _Notice](context.lanes, context.shard, Kind.STATUS)
+        #: As of the last tick. See `run_due`.
+        self._is_synced = self._is_sender = False
         self._silence = Silence(context.knobs)
         #: When the latest silence was noticed.
         self._silent_from = LONG_AGO
@@ -98,10 +92,10 @@ class Notifications:
         #: Since when each user's status has differed from the record. Bounds the debounce.
         self._differs_since: dict[UserKey, Instant] = {}
         #: The users whose `offline` waits until `_awaited` changes, and those for whom it has.
-        self._awaited = _Awaited()
+        self._awaited = Awaited.NOBODY
         self._held: dict[UserKey, None] = {}
         self._released: list[UserKey] = []
-        #: Users with a notification due, waiting until this replica is the sender and has room.
+        #: Users with a notification due, waiting until this replica is the sender.
         self._backlog: dict[UserKey, None] = {}
         #: The users whose `offline` was accepted with a mark, each with the number of its record.
         #: They wait for the end of the silence.
@@ -203,7 +197,8 @@ class Notifications:
     def deadline(self) -> Instant | None:
         """Return when the next status check, intent expiry or retry is due."""
         is_reading = not (self._unread[PRESENCE].is_done and self._unread[DURABLE].is_done)
-        if is_reading or self._released or (self._unconfirmed and self._silence.since is None):
+        may_confirm = self._unconfirmed and self._silence.since is None
+        if is_reading or self._released or may_confirm or (self._backlog and self._is_sender):
             return self._context.now.instant
         tables = (self._checks, self._intent_expiries, self._deliveries)
         return min((end for one in tables if (end := one.deadline()) is not None), default=None)
@@ -223,23 +218,31 @@ class Notifications:
         self._read_on(now)
         self._note_reach(now, found_dead_at)
         is_sender = is_sender and not deliveries.is_receiver_gone
+        self._is_synced, self._is_sender = is_synced, is_sender
         for key in (*self._take_expired_intents(now), *farewells.note_role(is_sender=is_sender)):
             self._schedule_check(key, now)
-        farewells.drop_ended(
-            now.instant, is_waiting=lambda key: key in self._checks or key in self._unconfirmed
-        )
-        for delivery in deliveries.take_due(now.instant):
-            if self._note_stage(delivery, now):
-                self._retry(delivery, now, is_synced=is_synced, is_sender=is_sender)
-        waiting = list(islice(self._backlog, deliveries.room(now.instant))) if is_sender else []
+        farewells.drop_ended(now.instant, is_waiting=self._is_waiting)
+        for delivery in deliveries.take_timed_out(now.instant):
+            self._note_stage(delivery, now)
+        waiting = list(islice(self._backlog, _STEP)) if is_sender else []
         due = self._checks.take_expired(now.instant, at_most=_STEP)
         released = [self._released.pop() for _ in range(min(len(self._released), _STEP - len(due)))]
         for key in dict.fromkeys([*due, *released, *waiting, *self._take_confirmable()]):
-            self._check(key, now, is_synced=is_synced, is_sender=is_sender)
+            self._check(key, now)
+
+    def take_turn(self, key: UserKey, now: Now) -> None:
+        """Send what is true of a user for whom there is a place now, if that is still due."""
+        if (delivery := self._deliveries.take_turn(key)) is None:
+            self._check(key, now)
+        elif self._note_stage(delivery, now):
+            self._retry(delivery, now)
 
     def take_records(self) -> list[Row]:
         """Remove and return the notification records that are waiting to be written."""
         return self._ledger.take_records()
+
+    def _is_waiting(self, key: UserKey) -> bool:
+        return key in self._checks or key in self._unconfirmed or self._deliveries.is_in_line(key)
 
     def _take_expired_intents(self, now: Now) -> list[UserKey]:
         """Return the users with an expired intent. Reschedule the others if the clock was set."""
@@ -257,13 +260,8 @@ class Notifications:
         since, memory = self._silence.since, context.reach.memory
         if before is None and since is not None:
             self._silent_from = now.instant
-        is_silent = since is not None and now.wall - since < context.knobs.unreachable_ms_max
-        may_return = now.instant < context.returns.due(self._silent_from, 0, now, found_dead_at)
-        awaited = _Awaited(
-            everybody=memory is Memory.LACKING,
-            untraced=memory is not Memory.WHOLE or is_silent or may_return,
-        )
-        if awaited != self._awaited:
+        awaited = context.returns.awaited(self._silent_from, since, found_dead_at, memory, now)
+        if awaited is not self._awaited:
             self._released += self._held
             self._awaited, self._held = awaited, {}
 
@@ -276,7 +274,7 @@ class Notifications:
 
     # One user.
 
-    def _check(self, key: UserKey, now: Now, *, is_synced: bool, is_sender: bool) -> None:
+    def _check(self, key: UserKey, now: Now) -> None:
         """Send a user's notification if one is due, or else put her where she has to wait."""
         self._backlog.pop(key, None)
         self._held.pop(key, None)
@@ -287,7 +285,7 @@ class Notifications:
         )
         if delivery and not is_forgotten:
             return  # Checked again when that delivery ends.
-        status = UserStatus.OFFLINE if is_forgotten else self._status(key, now, is_synced=is_synced)
+        status = UserStatus.OFFLINE if is_forgotten else self._status(key, now)
         farewell = None if deliveries.is_receiver_gone else ledger.farewells.owed(key)
         if farewell and status == UserStatus.OFFLINE and not self._rows.last_notified(key)[1]:
             self._send_farewell(key, farewell, now)
@@ -301,25 +299,27 @@ class Notifications:
             self._held[key] = None
         elif (left_ms := self._debounce_left_ms(key, status, now)) > 0:
             self._checks.renew(key, Instant(now.instant + left_ms))
-        elif not (is_sender and deliveries.room(now.instant)):
+        elif not self._is_sender:
             self._backlog[key] = None
-        else:
+        elif deliveries.claim(key, now.instant):
             self._differs_since.pop(key, None)
             self._send(key, _Notice(ledger.announce(key, status, now)), now)
 
-    def _status(self, key: UserKey, now: Now, *, is_synced: bool) -> UserStatus | None:
+    def _status(self, key: UserKey, now: Now) -> UserStatus | None:
         """Return the user's status, or None if it is uncertain."""
-        status = self._rows.status(key, self._context.reach, now.wall).status if is_synced else None
+        if not self._is_synced:
+            return None
+        status = self._rows.status(key, self._context.reach, now.wall).status
         return None if status == UserStatus.UNREACHABLE else status
 
     def _may_return(self, key: UserKey, status: UserStatus, now: Now) -> bool:
         """Return whether the user seems `offline`, but has not had her chance to return."""
-        if status != UserStatus.OFFLINE or not self._awaited.untraced:
+        if status != UserStatus.OFFLINE or self._awaited is Awaited.NOBODY:
             return False
         rows = self._rows
         # Once that is announced, only a hidden user has rows that change, so they must not decide.
         return (
-            self._awaited.everybody
+            self._awaited is Awaited.EVERYBODY
             or not (self._ledger.is_announced(key, status) or rows.has_rows(key))
             or rows.has_moved(key, rows.status(key, self._context.reach, now.wall))
         )
@@ -359,14 +359,12 @@ class Notifications:
             sent = replace(sent, reason=LeaveReason.ERASED)
         elif sent.status == UserStatus.OFFLINE:
             sent = replace(sent, reason=self._rows.goodbye(key, now.wall)[0])
-        self._deliveries.send(key, notice, sent.id, now.instant)
-        self._context.effects.append(sent)
+        self._deliveries.send(key, notice, sent, now.instant)
 
     def _send_farewell(self, key: UserKey, farewell: Farewell, now: Now) -> None:
         if self._silence.since is not None and self._unconfirmed.get(key) == farewell.number:
             return
-        if not self._deliveries.room(now.instant):
-            self._checks.renew(key, Instant(now.instant + NOTIFICATION_RETRY_MS_MIN))
+        if not self._deliveries.claim(key, now.instant):
             return
         farewell.is_sent = True
         notify = notification(self._context.shard, key, farewell.number, farewell.notified)
@@ -388,16 +386,14 @@ class Notifications:
                 self._ledger.note_delivered(key, notify)
         return delivery.stage is Stage.DUE
 
-    def _retry(
-        self, delivery: Delivery[UserKey, _Notice], now: Now, *, is_synced: bool, is_sender: bool
-    ) -> None:
+    def _retry(self, delivery: Delivery[UserKey, _Notice], now: Now) -> None:
         key, notice = delivery.key, delivery.payload
         if notice.is_farewell:
             self._send(key, notice, now)
             return
-        status = self._status(key, now, is_synced=is_synced)
+        status = self._status(key, now)
         is_uncertain = status is None or self._may_return(key, status, now)
-        if not is_sender:
+        if not self._is_sender:
             self._deliveries.drop(key)
             self._backlog[key] = None
         elif status is not None and self._ledger.is_delivered(key, status):

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from crdt import Row
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica.context import Context
+from presence_actors.core.replica.lanes import Kind, Waiter
 from presence_actors.core.replica.webhooks.notifications import Notifications
+from presence_actors.core.replica.webhooks.progress import Progress
 from presence_actors.core.replica.webhooks.triggers import Triggers
-from presence_actors.core.replica.webhooks.user_rows import UserRows
 from presence_actors.core.shared.returns import LONG_AGO, News
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.views import NoticesView
@@ -24,27 +25,29 @@ __all__ = ["Webhooks"]
 class Webhooks:
     """The webhooks of one replica. `news` says what it knows of the gateways."""
 
-    def __init__(self, context: Context, markers: Markers, news: Callable[[Now], News]) -> None:
+    def __init__(
+        self, context: Context, markers: Markers, progress: Progress, news: Callable[[Now], News]
+    ) -> None:
         self._context = context
         self._gateway_news = news
-        self._is_synced = False
+        self._has_news = False
         self.statuses = Notifications(context, markers)
-        self.triggers = Triggers(context, UserRows(context.store, markers), markers, self._news)
+        self.triggers = Triggers(context, progress, markers, self._news)
 
     def _news(self) -> News:
         news = self._gateway_news(self._context.now)
-        is_heard = self._is_synced and self._context.reach.ready and not self.statuses.is_in_silence
+        is_heard = self._has_news and self._context.reach.ready and not self.statuses.is_in_silence
         return news if is_heard else news._replace(heard_at=LONG_AGO)
 
     def note(self, which: int, rows: Sequence[Row]) -> None:
         """Take the changed rows of a synced replica."""
         self.statuses.note(which, rows, self._context.now)
-        (self.triggers.note_entries if which == PRESENCE else self.triggers.note_records)(rows)
+        if which == DURABLE:
+            self.triggers.note_records(rows)
 
     def note_all(self) -> None:
         """Look at all that is stored, after this replica has synced."""
         self.statuses.note_all(self._context.now)
-        self.triggers.note_all()
 
     def note_dropped(self, records: list[Row]) -> None:
         """Take the records that the durable map has dropped."""
@@ -58,17 +61,31 @@ class Webhooks:
         self.triggers.note_cluster(event)
 
     def note_answer(self, answer: NoticeAnswered) -> None:
-        """Record a receiver's answer. What it asks for applies to both kinds."""
+        """Record a receiver's answer."""
         self.statuses.note_answer(answer, self._context.now)
         self.triggers.note_answer(answer)
 
-    def run_due(self, *, is_synced: bool, is_sender: bool, found_dead_at: int) -> None:
-        """Send the webhooks that are due. See `Notifications.run_due` for the arguments."""
-        self._is_synced = is_synced
+    def run_due(
+        self, *, is_synced: bool, is_up_to_date: bool, is_sender: bool, found_dead_at: int
+    ) -> None:
+        """Send the webhooks that are due. `Notifications.run_due` has most of the arguments.
+
+        No trigger is posted unless the replica `is_up_to_date`: a return or a cancellation may wait
+        in its input after a stall, or among the records that a peer is still sending.
+        """
+        self._has_news = is_synced and is_up_to_date
         self.statuses.run_due(
             self._context.now, is_synced=is_synced, is_sender=is_sender, found_dead_at=found_dead_at
         )
         self.triggers.run_due(is_sender=is_sender)
+
+    def take_turn(self, waiter: Waiter) -> None:
+        """Send the webhook of a user or a trigger for which there is a place now, if it is due."""
+        key = waiter.key
+        if waiter.kind is Kind.STATUS:
+            self.statuses.take_turn((key[0], key[1]), self._context.now)
+        else:
+            self.triggers.take_turn((key[0], key[1], key[2]))
 
     def take_records(self) -> list[Row]:
         """Remove and return the records that are waiting to be written."""

@@ -16,12 +16,14 @@ from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.shared.user_status import fold_user, goodbye_of, intent_of
 from presence_actors.core.values import (
+    FOR_ALL,
     INTENT_KEY,
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
     LeaveReason,
     NotifiedValue,
     decode_end,
+    decode_intent,
     decode_last_seen,
     decode_notified,
     entry_intent,
@@ -29,7 +31,7 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["ACCEPTED", "ANNOUNCED", "DISPUTED", "UserKey", "UserRows", "user_of"]
+__all__ = ["ACCEPTED", "ANNOUNCED", "DISPUTED", "UserKey", "UserRows", "last_contact", "user_of"]
 
 #: A user's topic and name.
 UserKey = tuple[str, str]
@@ -44,6 +46,12 @@ def user_of(row: Row) -> UserKey | None:
     """Return the user of a row in that user's own topic, or None for any other row."""
     topic, user, _ = row.key
     return (topic, user) if Topic(topic).endswith(f"/user:{user}") else None
+
+
+def last_contact(tombstone: Row) -> WallMs:
+    """Return when the device of an ended entry was last heard there."""
+    heard_at, ended_at = decode_end(tombstone.value).heard_at, stamp_wall(tombstone.stamp)
+    return WallMs(min(heard_at, ended_at) if isinstance(heard_at, int) else ended_at)
 
 
 class UserRows:
@@ -78,11 +86,20 @@ class UserRows:
         """Return whether the user has chosen `invisible`."""
         return intent_of(self._status_records(key), wall).status == IntentStatus.INVISIBLE
 
-    def is_visible(self, key: UserKey, wall: WallMs) -> bool:
-        """Return whether the user has a session that watchers see, if only as `unreachable`."""
+    def visibility_chosen_at(self, key: UserKey, wall: WallMs) -> WallMs:
+        """Return since when a user who has ever been invisible is as she is now; otherwise 0."""
+        record = self._store.durable.get((*key, INTENT_KEY))
+        if record is None or record.holder != FOR_ALL:
+            return WallMs(0)
+        until = decode_intent(record.value).until or 0
+        return WallMs(max(stamp_wall(record.stamp), until if until <= wall else 0))
+
+    def visible_entry(self, key: UserKey, wall: WallMs) -> Row | None:
+        """Return an entry of the user that watchers see, if only as `unreachable`."""
         rows = filterfalse(self._markers.ends, self._store.presence.topic_rows(key[0]))
         shown = (row for row in rows if entry_intent(row.status) != IntentStatus.INVISIBLE)
-        return any(shown) and not self.is_hidden(key, wall)
+        entry = next(shown, None)
+        return None if entry is None or self.is_hidden(key, wall) else entry
 
     def goodbye(self, key: UserKey, wall: WallMs) -> tuple[str | None, WallMs | None]:
         """Return why and when an `offline` user left, if known. Hiding is a sign-off."""
@@ -90,11 +107,6 @@ class UserRows:
         if self.is_hidden(key, wall):
             return goodbye.reason or LeaveReason.LEFT, goodbye.last_seen
         return self._ephemeral_end(key) or (goodbye.reason, goodbye.last_seen)
-
-    def has_ended_since(self, key: UserKey, since: WallMs, wall: WallMs) -> bool:
-        """Return whether a session has ended from this time on. A hidden user's do not count."""
-        rows = () if self.is_hidden(key, wall) else self._session_rows(key)
-        return any(stamp_wall(row.stamp) >= since for row in rows)
 
     def has_moved(self, key: UserKey, offline: StatusFrame) -> bool:
         """Return whether the user's last session has gone on at a gateway of which we lack news."""
@@ -111,20 +123,21 @@ class UserRows:
         record = self._store.durable.get((*key, LAST_SEEN_KEY))
         return None if record is None else decode_last_seen(record.value).at
 
-    def _session_rows(self, key: UserKey) -> list[Row]:
+    def session_rows(self, key: UserKey) -> list[Row]:
+        """Return the user's entries and their tombstones."""
         rows = self._store.presence.topic_rows(key[0], beyond=_NOTHING)
         return [*filterfalse(is_end_request, rows)]
 
     def _ephemeral_end(self, key: UserKey) -> tuple[str, WallMs] | None:
         """Return why and when the user's last session ended, if no last-seen record says so."""
-        last = max(self._session_rows(key), key=lambda row: row.stamp, default=None)
+        last = max(self.session_rows(key), key=lambda row: row.stamp, default=None)
         if last is None or last.live or not is_ephemeral(last):
             return None
-        return decode_end(last.value).reason, WallMs(stamp_wall(last.stamp))
+        return decode_end(last.value).reason, last_contact(last)
 
     def is_ephemeral(self, key: UserKey) -> bool:
         """Return whether the user has had only ephemeral sessions."""
-        rows = self._session_rows(key)
+        rows = self.session_rows(key)
         return all(map(is_ephemeral, rows)) if rows else self.last_notified(key)[0].ephemeral
 
     def last_notified(self, key: UserKey) -> tuple[NotifiedValue, int]:

@@ -74,6 +74,7 @@ from presence_actors.core.ids import (
     UserId,
     ZoneId,
     mint_node_id,
+    tagged,
     zone_of,
 )
 from presence_actors.core.instants import Instant, Now
@@ -309,7 +310,8 @@ class World:
     def _start(self, name: NodeName, *, first: bool) -> None:
         now, ticker = self.now_at(name), Ticker(TickSchedule(self.config.knobs))
         for seat in reversed(self.seats(name)):
-            node = mint_node_id(seat, start_wall_ms=now.wall, random_64=self.random.getrandbits(64))
+            bits = tagged(self.random.getrandbits(64))
+            node = mint_node_id(seat, start_wall_ms=now.wall, random_64=bits)
             machine = new_machine(
                 node, self.config, self.random, first=first, now=now, has_disk=self._has_disks
             )

@@ -1,44 +1,68 @@
 """One user's failing webhooks hold no place, and a receiver that is down is not flooded."""
 
+from types import SimpleNamespace
+
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.limits import NOTIFICATION_PROBE_MS, NOTIFICATIONS_IN_FLIGHT_MAX
-from presence_actors.core.replica.webhooks.delivery import Deliveries, Stage
+from presence_actors.core.limits import (
+    NOTIFICATION_ANSWER_MS_MAX,
+    NOTIFICATION_PROBE_MS,
+    NOTIFICATIONS_IN_FLIGHT_MAX,
+    NOTIFICATIONS_PER_LANE_MAX,
+)
+from presence_actors.core.replica.lanes import Kind, Lanes
+from presence_actors.core.replica.webhooks.delivery import Deliveries
 
 GUESTS = 600
 TICK_MS = 100
 
 
 class Sender:
-    """Its receiver answers at each tick, and accepts only the users in `known`."""
+    """Its receiver answers at once, accepts only the users in `known`, and hangs for `hung/...`."""
 
     def __init__(self) -> None:
-        self.deliveries, self.now, self.known = Deliveries(), 0, set()
-        self.waiting, self.sent, self.accepted = [], [], {}
-        self.attempts = 0
+        self.lanes, self.now, self.known = Lanes(), 0, set()
+        self.deliveries = Deliveries(self.lanes, 0, Kind.STATUS)
+        self.waiting, self.hanging, self.accepted = [], [], {}
+        self.attempts, self.answer = 0, {}
 
     def _send(self, user: str) -> None:
         self.attempts += 1
-        self.sent.append((user, f"{self.attempts % 256:02x}{self.attempts}"))
-        self.deliveries.send((user,), None, self.sent[-1][1], self.now)
+        notify = SimpleNamespace(id=f"{self.attempts % 256:02x}{self.attempts}", user=user)
+        self.deliveries.send(key_of(user), None, notify, self.now)
+
+    def _take_turn(self, waiter) -> None:
+        self.deliveries.take_turn(waiter.key)
+        self._send(waiter.key[1])
 
     def run(self, span_ms: int) -> int:
         """Return the number of attempts in this time."""
         before = self.attempts
         for _ in range(span_ms // TICK_MS):
             self.now += TICK_MS
-            for user, sent_id in self.sent:
-                self.deliveries.note_answer(
-                    NoticeAnswered(0, sent_id, user in self.known), self.now
-                )
-                self.accepted |= {user: self.now} if user in self.known else {}
-            self.sent = []
-            for due in self.deliveries.take_due(self.now):
-                if due.stage is Stage.DUE:
-                    self._send(*due.key)
-            while self.waiting and self.deliveries.room(self.now):
-                self._send(self.waiting.pop(0))
-            assert len(self.sent) <= NOTIFICATIONS_IN_FLIGHT_MAX
+            list(self.deliveries.take_timed_out(self.now))
+            while self.waiting:
+                if self.deliveries.claim(key_of(user := self.waiting.pop(0)), self.now):
+                    self._send(user)
+            self.lanes.run_due(self.now, self._take_turn)
+            while started := self.lanes.take_started():
+                for one in started:
+                    self._answer(one)
+                self.lanes.run_due(self.now, self._take_turn)
         return self.attempts - before
+
+    def _answer(self, notify) -> None:
+        if notify.user.startswith("hung"):
+            self.hanging.append(notify)
+            return
+        answer = NoticeAnswered(0, notify.id, notify.user in self.known, **self.answer)
+        self.lanes.note_answer(answer, self.now)
+        self.deliveries.note_answer(answer, self.now)
+        self.accepted |= {notify.user: self.now} if answer.taken else {}
+
+
+def key_of(user: str) -> tuple[str, str]:
+    """A user such as `hung-1/ann` has a tenant of her own."""
+    return (user if "/" in user else f"default/{user}"), user
 
 
 def test_guests_whom_the_app_refuses_delay_nobody_else() -> None:
@@ -70,3 +94,36 @@ def test_a_receiver_that_is_down_gets_few_attempts_and_all_once_it_is_back() -> 
     sender.known.update(users)
     sender.run(10_000)
     assert sender.accepted.keys() == {*users}
+
+
+def test_tenants_that_hang_take_a_bounded_number_of_sockets_and_hold_up_no_other() -> None:
+    sender, tenants = Sender(), 100
+    sender.waiting += [f"hung-{one}/{user}" for one in range(tenants) for user in range(30)]
+    sender.known.update(users := [f"user-{index}" for index in range(50)])
+    sender.waiting += users
+    sender.run(TICK_MS)
+    assert sender.accepted.keys() == {*users}
+    assert len({one.user.partition("/")[0] for one in sender.hanging}) == tenants
+    assert len(sender.hanging) <= NOTIFICATIONS_IN_FLIGHT_MAX + tenants
+
+
+def test_a_request_keeps_its_place_when_it_is_no_longer_wanted_but_not_for_ever() -> None:
+    sender = Sender()
+    sender.waiting += [f"hung/{user}" for user in range(3 * NOTIFICATIONS_PER_LANE_MAX)]
+    assert sender.run(TICK_MS) == NOTIFICATIONS_PER_LANE_MAX
+    for notify in sender.hanging:
+        sender.deliveries.drop(key_of(notify.user))
+    assert sender.run(NOTIFICATION_ANSWER_MS_MAX - TICK_MS) == 0
+    assert sender.run(TICK_MS) == NOTIFICATIONS_PER_LANE_MAX
+
+
+def test_a_pause_holds_for_all_tenants_and_then_ends() -> None:
+    sender = Sender()
+    sender.answer = {"retry_after_ms": 10_000}
+    sender.waiting.append("ann")
+    sender.run(TICK_MS)
+    sender.answer, sender.known = {}, {"ann", "other/bob"}
+    sender.waiting.append("other/bob")
+    assert sender.run(10_000 - TICK_MS) == 0
+    assert sender.run(TICK_MS) == 2
+    assert sender.lanes.deadline() is None
