@@ -236,9 +236,13 @@ def test_a_user_who_is_back_in_time_has_never_been_offline_if_her_session_was_kn
     assert found == [("no chance to return", 25)] * is_broken
 
 
-def trigger_breaches(record: Record, post: int | None, user: str = "ann", topic: str = "r") -> list:
+def trigger_breaches(
+    record: Record, post: int | None, user: str = "ann", topic: str = "r", **fields
+) -> list:
     """Return the breaches of a trigger of 10 s that is set at 10 s, and posted at this second."""
-    trigger = Trigger(topic, user, 10 * S, 10 * S, confirmed=10 * S)
+    trigger = Trigger(
+        topic, user, **{"after_ms": 10 * S, "begin": 10 * S, "confirmed": 10 * S} | fields
+    )
     if post is not None:
         trigger.posts, trigger.accepted = [post * S], post * S
     record.devices[0].rooms["r"], record.triggers = 0, [trigger]
@@ -276,3 +280,29 @@ def test_hiding_is_leaving_unless_the_room_is_kept() -> None:
     record.kept = {("r", "ann")}
     assert trigger_breaches(record, 60) == [("early trigger", 60)]
     assert trigger_breaches(record, None) == []
+
+
+def test_a_long_trigger_is_not_late_by_a_fault_that_comes_during_its_count() -> None:
+    record = record_of(Stay("x", 0, 50 * S, has_left=True), faults=((100 * S, 110 * S),))
+
+    def breaches(post: int) -> list:
+        return trigger_breaches(record, post, after_ms=400 * S)
+
+    assert [breaches(at) for at in (449, 450, 466)] == [[("early trigger", 449)], [], []]
+    assert breaches(510) == [("late long trigger", 466)]
+
+
+def test_a_slow_receiver_excuses_a_late_trigger_but_no_untrue_one() -> None:
+    record = record_of(Stay("x", 0, 50 * S, has_left=True), Stay("x", 80 * S))
+    assert trigger_breaches(record, None) == [("late trigger", 70)]
+    record.slow = [(60 * S, 100 * S)]
+    assert trigger_breaches(record, None) == []
+    assert trigger_breaches(record, 90) == [("early trigger", 90)]
+
+
+def test_a_cancelled_trigger_is_not_owed_and_must_not_come() -> None:
+    record = record_of(Stay("x", 0, 50 * S, has_left=True))
+    assert trigger_breaches(record, None, unwanted=40 * S, cancelled=41 * S) == []
+    assert trigger_breaches(record, 60, unwanted=40 * S, cancelled=41 * S) == [
+        ("cancelled trigger", 60)
+    ]

@@ -1,4 +1,7 @@
-"""The backend of the scenario `promise` that sets triggers, and receives their webhooks."""
+"""The backend of the scenario `promise` that sets and cancels triggers, and gets their webhooks.
+
+In every second plan it is slow for a while, just as a crowd of triggers falls due.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Final
+
+from msgspec.structs import replace
 
 from presence_actors.core.commands import WhenGone
 from presence_actors.core.effects import NotifyGone
@@ -21,6 +26,18 @@ __all__ = ["Grants"]
 #: The mean time between two grants.
 _PACE_MS: Final = 5_000
 _AFTER_MS: Final = (4_000, 5_000, 15_000)
+#: The mean time between two triggers whose `after` may last beyond all faults.
+_LONG_PACE_MS: Final = 4_000
+_LONG_MS_MIN: Final = 20_000
+#: How long an answer takes, and how long while the receiver is slow.
+_QUICK_MS: Final = 20
+_SLOW_MS: Final = (2_000, 8_000, 14_000)
+#: How long the receiver is slow, and the triggers that are set as that begins.
+_SLOW_SPAN_MS: Final = (20_000, 60_000)
+_CROWD: Final = 120
+#: The share of those triggers, and of the long ones, that are cancelled within this time.
+_CANCELLED: Final = 0.15
+_CANCEL_MS: Final = 30_000
 #: A call without an answer is made again after this time.
 _PATIENCE_MS: Final = 3_000
 #: The share of first webhooks that are refused, and of triggers that a second tenant sets too.
@@ -41,8 +58,17 @@ class Grants:
         record.kept.update(random.sample(seats, len(seats) // 2))
         self._targets = [*seats, *seats, *((STATUS, user) for _, user in seats)]
         self._targets += [(room, ALL) for room, _ in seats[::2]]
+        self._calm_ms = max((one.at_ms + one.span_ms for one in plan.faults), default=0)
+        self._slow, self._slow_ms = range(0), _QUICK_MS
         if seats:
             world.after(FRESH_MS, self._grant)
+            world.after(FRESH_MS, partial(self._grant_for_long, Random(f"{plan.seed}/long")))
+            self._plan_slowness(Random(f"{plan.seed}/slow"))
+
+    @property
+    def answer_ms(self) -> int:
+        """How long the handler takes for a webhook of either kind that arrives now."""
+        return self._slow_ms if self._world.elapsed_ms in self._slow else _QUICK_MS
 
     def take(self, notify: NotifyGone, answer: Callable[[NoticeAnswered], None]) -> None:
         """Record a webhook, and answer it."""
@@ -50,11 +76,40 @@ class Grants:
         is_taken = bool(trigger.posts) or self._random.random() >= _SHARE
         trigger.posts.append(now)
         trigger.accepted = min(trigger.accepted, now if is_taken else NEVER)
-        self._world.after(20, partial(answer, NoticeAnswered(notify.shard, notify.id, is_taken)))
+        answered = NoticeAnswered(notify.shard, notify.id, is_taken)
+        self._world.after(self.answer_ms, partial(answer, answered))
 
     def _grant(self) -> None:
-        random, now = self._random, self._world.elapsed_ms
-        (topic, user), after_ms = random.choice(self._targets), random.choice(_AFTER_MS)
+        random = self._random
+        self._set(random.choice(self._targets), random.choice(_AFTER_MS), random)
+        self._world.after(random.randrange(2 * _PACE_MS), self._grant)
+
+    def _grant_for_long(self, random: Random) -> None:
+        """Set a trigger that falls due during a later fault, or soon after the last."""
+        if (left_ms := self._calm_ms - self._world.elapsed_ms) > 0:
+            after_ms = _LONG_MS_MIN + random.randrange(left_ms)
+            self._set(random.choice(self._targets), after_ms, random, may_cancel=True)
+            pause_ms = random.randrange(2 * _LONG_PACE_MS + self._world.elapsed_ms // 4)
+            self._world.after(pause_ms, partial(self._grant_for_long, random))
+
+    def _plan_slowness(self, random: Random) -> None:
+        if random.randrange(2) or self._calm_ms <= _LONG_MS_MIN:
+            return
+        begin = random.randrange(_LONG_MS_MIN, self._calm_ms)
+        self._slow = range(begin, min(begin + random.randrange(*_SLOW_SPAN_MS), self._calm_ms))
+        self._slow_ms = random.choice(_SLOW_MS)
+        self._record.slow.append((begin, self._slow.stop + self._slow_ms))
+
+        def set_crowd() -> None:
+            for target in random.choices(self._targets, k=_CROWD):
+                self._set(target, _AFTER_MS[0], random, may_cancel=True)
+
+        self._world.after(begin - _AFTER_MS[0], set_crowd)
+
+    def _set(
+        self, target: tuple[str, str], after_ms: int, random: Random, *, may_cancel: bool = False
+    ) -> None:
+        (topic, user), world = target, self._world
         command = WhenGone(
             f"seat-{len(self._triggers)}",
             None if user == ALL else UserId(user),
@@ -63,16 +118,29 @@ class Grants:
         )
         for namespace in (_OURS, _OTHER)[: 1 + (random.random() < _SHARE)]:
             place = topic if namespace == _OURS else f"{namespace}/{topic}"
-            trigger = self._triggers[namespace, command.id] = Trigger(place, user, after_ms, now)
+            trigger = Trigger(place, user, after_ms, world.elapsed_ms)
+            self._triggers[namespace, command.id] = trigger
             self._record.triggers.append(trigger)
             self._call(namespace, command)
-        self._world.after(random.randrange(2 * _PACE_MS), self._grant)
+            if may_cancel and random.random() < _CANCELLED:
+                wait_ms = _PATIENCE_MS + 1 + random.randrange(_CANCEL_MS)
+                world.after(wait_ms, partial(self._cancel, namespace, command))
+
+    def _cancel(self, namespace: str, command: WhenGone) -> None:
+        """Cancel a trigger, unless it took several calls, one of which could still arm it again."""
+        trigger = self._triggers[namespace, command.id]
+        if trigger.confirmed <= trigger.begin + _PATIENCE_MS and trigger.accepted == NEVER:
+            trigger.unwanted = self._world.elapsed_ms
+            self._call(namespace, replace(command, cancels=True))
 
     def _call(self, namespace: str, command: WhenGone, earlier: RequestId | None = None) -> None:
         """Make a call, unless the earlier one has been answered."""
         world, trigger = self._world, self._triggers[namespace, command.id]
         if earlier in world.acted and world.acted[earlier].refusal is None and self._is_kept():
-            trigger.confirmed = world.elapsed_ms
+            if command.cancels:
+                trigger.cancelled = world.elapsed_ms
+            else:
+                trigger.confirmed = world.elapsed_ms
         elif trigger.accepted == NEVER:
             gateway = self._random.choice([*filter(is_gateway, self._plan.hosts)])
             request = world.act(gateway, command, namespace)

@@ -289,7 +289,7 @@ class Promise(Scenario):
         self, node: NodeId, notify: Notify | NotifyGone, answer: Callable[[NoticeAnswered], None]
     ) -> None:
         if isinstance(notify, Notify):
-            self._receivers[zone_of(node)].take(notify, answer)
+            self._receivers[zone_of(node)].take(notify, answer, self._grants.answer_ms)
         else:
             self._grants.take(notify, answer)
 
