@@ -54,7 +54,6 @@ __all__ = [
     "Changed",
     "Detour",
     "ErasureReport",
-    "FileEnd",
     "GatewayReport",
     "GossipAck",
     "GossipDelta",

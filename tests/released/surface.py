@@ -101,7 +101,7 @@ def _python():
         bare = [
             one.replace(annotation=one.empty, default=one.empty if one.default is one.empty else 0)
             for one in found
-            if one.name != "self" and not one.name.startswith("_")
+            if one.name != "self" and not (one.kind is one.KEYWORD_ONLY and one.name[0] == "_")
         ]
         awaited = " async" if inspect.iscoroutinefunction(value) else ""
         yield f"python {name}{awaited}{inspect.Signature(bare)}".replace("=0", "?")
