@@ -295,8 +295,12 @@ export class Backend {
    * cannot hit a newer grant. A key `user` or `room` without a value is refused.
    */
   whenGone(id: string, options: TriggerTarget & { afterMs?: number }): Promise<void>
-  /** End the trigger that has this id, user and room, if any. Its webhook may be under way. */
-  cancelWhenGone(id: string, options: TriggerTarget): Promise<void>
+  /**
+   * End the trigger that has this id, user and room. Its webhook may be under way. Resolves with whether
+   * one was armed. If not, it has fired, was cancelled before, or has other names. A server of release
+   * 0.4.0 does not say, and the result is then null.
+   */
+  cancelWhenGone(id: string, options: TriggerTarget): Promise<boolean | null>
   /** List the armed triggers that match all given names, and what each waits for, in no particular order. */
   triggers(options?: { user?: string; room?: string; id?: string }): Listing<Trigger>
 }

@@ -298,7 +298,9 @@ export class Backend {
 
   /** @type {Api["cancelWhenGone"]} */
   async cancelWhenGone(id, options) {
-    await this.#command("DELETE", `${triggerPath(id)}?${queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")}`, "trigger")
+    const path = `${triggerPath(id)}?${queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")}`
+    const { ended = null } = await this.#command("DELETE", path, "trigger")
+    return ended
   }
 
   /** @type {Api["triggers"]} */

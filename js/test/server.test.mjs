@@ -147,7 +147,8 @@ test("a trigger is listed, cancelled, or fired without a wait", { skip: process.
   assert.deepEqual(await lastGone(), { type: "presence.gone", id: "game", namespace: "shop", room: "room:user:1" })
   assert.deepEqual(await shop.triggers().all(), { items: [], complete: true })
 
-  await presence.cancelWhenGone("twice", target)
+  assert.equal(await presence.cancelWhenGone("unwanted", { user: "eve" }), false)
+  assert.equal(await presence.cancelWhenGone("twice", target), true)
   await until(async () => (await presence.triggers(target).all()).items.length === 1)
   const [{ id, after_ms }] = (await presence.triggers(target).all()).items
   assert.deepEqual([id, after_ms], ["unwanted", afterMs])

@@ -85,6 +85,10 @@ class _Blocks(msgspec.Struct, frozen=True):
     hidden_from: list[str]
 
 
+class _Cancelled(msgspec.Struct, frozen=True):
+    ended: bool | None = None
+
+
 class _Done(msgspec.Struct, frozen=True):
     """Any JSON object."""
 
@@ -609,10 +613,14 @@ class AsyncBackend(Signer):
         *,
         user: str | None = None,
         room: str | None = None,
-    ) -> None:
-        """End the trigger that has this id, user and room, if any. Its webhook may be under way."""
+    ) -> bool | None:
+        """End the trigger that has this id, user and room. Its webhook may be under way.
+
+        Return whether one was armed. If not, it has fired, was cancelled before, or has other
+        names. A server of release 0.4.0 does not say, and the result is then None.
+        """
         path = f"{_trigger_path(id)}?{'&'.join(_query(_awaited(user, room)))}"
-        await self._command("DELETE", path, Scope.TRIGGER)
+        return (await self._gateways.ask(Call("DELETE", path, (Scope.TRIGGER,)), _Cancelled)).ended
 
     def triggers(
         self,

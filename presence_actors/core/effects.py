@@ -278,6 +278,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     intent: OwnIntent | None = None
     #: The answer to `FindHidden`.
     hidden: list[Occupant] = []
+    #: For `WhenGone`: whether it has ended an armed trigger, if the replica says so.
+    ended: bool | None = None
 
 
 ReplicaEffect = Send | Report | Notify | NotifyGone

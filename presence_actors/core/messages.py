@@ -520,6 +520,8 @@ class TriggerAnswer(msgspec.Struct, frozen=True, array_like=True):
     request: RequestId
     code: ErrorCode | None = None
     message: str = ""
+    #: Whether the order has ended an armed trigger. A replica of release 0.4.0 does not say.
+    ended: bool | None = None
 
 
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

@@ -55,10 +55,12 @@ class TriggerOrders:
             if (refusal := self._refusal(order)) is not None:
                 attachment.gather_answer(TriggerAnswer(order.request, *refusal))
                 continue
-            if (record := self._record_for(order)) is not None:
+            record = self._record_for(order)
+            answer = TriggerAnswer(order.request, ended=self._ends_one(order, record))
+            if record is not None:
                 self._writer.write_urgent([record])
             position = self._writer.save_soon()
-            self.unsaved.append((position, attachment, TriggerAnswer(order.request)))
+            self.unsaved.append((position, attachment, answer))
         if not self._has_disk:
             self.answer(lambda _position: True)
 
@@ -75,6 +77,20 @@ class TriggerOrders:
         if alike >= TRIGGERS_PER_TARGET_MAX:
             return ErrorCode.TOO_MANY, _TARGET_FULL
         return (ErrorCode.TOO_MANY, _SHARD_FULL) if in_shard >= TRIGGERS_PER_SHARD_MAX else None
+
+    def _ends_one(self, order: TriggerOrder, record: Row | None) -> bool:
+        """Return whether an order ends an armed trigger by `record`, or its first copy did."""
+        stored = self._context.store.durable.get(order.key)
+        if not order.cancels or stored is None or self._records.erasure.markers.erases(stored):
+            return False
+        if is_on(stored):
+            return record is not None
+        value = trigger_in(stored)
+        # An order that finds nothing leaves a record too, which is set and ended at the same time.
+        was_armed = value.outcome == Outcome.CANCELLED and value.set_at != value.ended_at
+        # Another gateway may have dated the first copy, by a clock that is behind.
+        is_recent = value.ended_at >= order.at - self._context.knobs.drift_ms_max
+        return order.is_repeat and was_armed and is_recent
 
     def _record_for(self, order: TriggerOrder) -> Row | None:
         """Return the record to write, if any. A repeat leaves what has changed since."""

@@ -13,6 +13,7 @@ from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
 from presence_actors.edge.http.responses import Failure
+from presence_actors.edge.http.triggers import TriggerCancelled
 from presence_actors.wire import http_bodies
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 
@@ -121,6 +122,9 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     ),
     Failure: _meanings(
         target="For a missing permission: the topic in which `action` is forbidden."
+    ),
+    TriggerCancelled: _meanings(
+        ended="Whether this call has ended an armed trigger; null if a server of 0.4.0 took it."
     ),
     OnlineCount: _COMPLETENESS,
     **dict.fromkeys((OnlinePage, RoomsPage, TriggersPage), _COMPLETENESS | _NEXT),

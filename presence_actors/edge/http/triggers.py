@@ -28,15 +28,19 @@ __all__ = ["TriggerCancelled", "TriggerSet", "cancel", "page", "set_trigger"]
 _LAST: Final = msgspec.json.Decoder(tuple[str, TriggerBody])
 
 
-class TriggerCancelled(msgspec.Struct, frozen=True):
-    """A trigger that is not armed any more, if it was."""
-
+class _Named(msgspec.Struct, frozen=True):
     id: str
     user: str | None
     room: str | None
 
 
-class TriggerSet(TriggerCancelled, frozen=True):
+class TriggerCancelled(_Named, frozen=True):
+    """A trigger that is not armed any more, if it was."""
+
+    ended: bool | None
+
+
+class TriggerSet(_Named, frozen=True):
     """A trigger that is armed and saved."""
 
     after_ms: int
@@ -52,8 +56,8 @@ async def set_trigger(call: Call) -> web.Response:
 async def cancel(call: Call) -> web.Response:
     """End a trigger without a webhook."""
     command = trigger_of(TriggerBody(**call.request.query), call.request.match_info["trigger"])
-    await call.run(replace(command, cancels=True))
-    return answer(TriggerCancelled(*_names(command)))
+    result = await call.run(replace(command, cancels=True))
+    return answer(TriggerCancelled(*_names(command), result.ended))
 
 
 def _names(command: WhenGone) -> tuple[str, str | None, str | None]:

@@ -58,6 +58,14 @@ async def test_triggers_are_listed_in_pages_for_their_tenant_until_they_are_canc
         assert await listed(zone) == names[1:]
 
 
+async def test_a_cancellation_says_whether_it_has_ended_a_trigger():
+    async with QuickZone(token_key=KEY, webhook=HOOK) as zone:
+        await ask(zone, "PUT", "/seat", {"user": "eve", "room": "table", "after": "1h"})
+        queries = ("user=eve", "user=eve&room=table", "user=eve&room=table")
+        answers = [(await ask(zone, "DELETE", f"/seat?{query}"))[1] for query in queries]
+    assert [one["ended"] for one in answers] == [False, True, False]
+
+
 async def test_a_bad_call_gets_an_error_that_names_its_cause():
     others = mint("shop", key=KEY, scopes=[one for one in Scope if one != Scope.TRIGGER])
     async with QuickZone(token_key=KEY) as zone:

@@ -44,7 +44,8 @@ class TriggerCommands:
         for one in answers:
             if (order := upstream.queue.orders.pop(one.request, None)) is not None:
                 refusal = None if one.code is None else Err(code=one.code, message=one.message)
-                self._gateway.effects.append(CommandResult(one.request, order.at, refusal))
+                result = CommandResult(one.request, order.at, refusal, ended=one.ended)
+                self._gateway.effects.append(result)
 
     def _refusal(self, command: WhenGone) -> Err | None:
         least_ms = self._gateway.knobs.margin_ms
