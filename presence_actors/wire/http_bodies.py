@@ -79,6 +79,7 @@ __all__ = [
     "revocation_of",
     "session_named",
     "trigger_of",
+    "warning_about",
     "watcher_of",
     "without_mark",
 ]
@@ -90,6 +91,8 @@ _REF_CHARACTERS: Final = 16
 TOKEN_ID_CHARACTERS_MAX: Final = 256
 #: A number without a unit is in milliseconds. Below this it is refused as meant in seconds.
 _BARE_MS_MIN: Final = 1_000
+#: An earlier time (1973) in a revocation was meant as a duration, and refuses no token.
+_SECONDS_MIN: Final = 10**8
 #: A later time (the year 10889) does not fit a stamp, and is refused as meant in milliseconds.
 SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 #: The start of `msgspec`'s error for an unknown field.
@@ -477,6 +480,24 @@ def duration_ms_of(name: str, text: str) -> int:
         return parse_duration(name, text[:40])
     except ConfigError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, str(error)) from error
+
+
+def warning_about(body: msgspec.Struct) -> str | UnsetType:
+    """Return what the answer to a valid body says about a time that may be meant in another unit.
+
+    Such a time is not refused, because programs rely on what it means.
+    """
+    for field, name in zip(body.__struct_fields__, body.__struct_encode_fields__, strict=True):
+        given = getattr(body, field)
+        if name in ("after", "for", "lease") and given is not None:
+            number = given.strip()
+            if number.replace(".", "").isdigit():
+                remedy = f"give {number}s for seconds, or {number}ms"
+                return f"{name} = {given!r} has no unit, and means milliseconds; {remedy}"
+        elif name in ("exp", "issued_before") and given is not UNSET and given < _SECONDS_MIN:
+            remedy = "give seconds since 1970 as in a token, and not a duration"
+            return f"{name} = {given:.15g} is decades ago, so no token is revoked; {remedy}"
+    return UNSET
 
 
 def _duration_ms(text: str) -> int:

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 from multidict import MultiMapping
 
 from presence_actors.core.commands import (
@@ -59,6 +60,7 @@ from presence_actors.wire.http_bodies import (
     ref_of,
     revocation_of,
     session_named,
+    warning_about,
     watcher_of,
 )
 from presence_actors.wire.http_headers import ISSUED_BEFORE_HEADER, time_in
@@ -92,6 +94,7 @@ class Chosen(msgspec.Struct, frozen=True):
     text: str
     emoji: str
     until: int | None
+    warning: str | UnsetType = UNSET
 
 
 async def kick(call: Call) -> web.Response:
@@ -150,7 +153,7 @@ async def _intent_after(call: Call, command: ReadIntent | AmendIntent) -> web.Re
 async def set_intent(call: Call) -> web.Response:
     """Set the intent of a user."""
     body = await call.body(IntentBody)
-    return await _choose(call, call.user(), intent_of(body, _made(call)))
+    return await _choose(call, call.user(), intent_of(body, _made(call)), warning_about(body))
 
 
 async def clear_intent(call: Call) -> web.Response:
@@ -158,9 +161,11 @@ async def clear_intent(call: Call) -> web.Response:
     return await _choose(call, call.user(), Intent())
 
 
-async def _choose(call: Call, user: UserId, intent: Intent) -> web.Response:
+async def _choose(
+    call: Call, user: UserId, intent: Intent, warning: str | UnsetType = UNSET
+) -> web.Response:
     await call.run(Choose(user, intent))
-    return answer(Chosen(user, intent.status, intent.text, intent.emoji, intent.until))
+    return answer(Chosen(user, intent.status, intent.text, intent.emoji, intent.until, warning))
 
 
 # --- activities ----------------------------------------------------------------------------------
@@ -174,6 +179,7 @@ class UserActivity(msgspec.Struct, frozen=True):
     data: Meta | None = None
     until: WallMs | None = None
     offline: bool = False
+    warning: str | UnsetType = UNSET
 
 
 async def set_activity(call: Call) -> web.Response:
@@ -181,7 +187,7 @@ async def set_activity(call: Call) -> web.Response:
     name, body = call.request.match_info["activity"], await call.body(ActivityBody)
     command = activity_of(body, call.user(), name, _made(call))
     await call.run(command)
-    return answer(UserActivity(**msgspec.structs.asdict(command)))
+    return answer(UserActivity(**msgspec.structs.asdict(command), warning=warning_about(body)))
 
 
 async def clear_activity(call: Call) -> web.Response:
@@ -204,6 +210,7 @@ class Carried(msgspec.Struct, frozen=True):
     #: of a gateway goes unnoticed by subscribers.
     lease_ms: int
     beat_ms: int
+    warning: str | UnsetType = UNSET
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -216,7 +223,8 @@ class Ended(msgspec.Struct, frozen=True):
 async def publish(call: Call) -> web.Response:
     """Start or renew a session for an app server."""
     name, body = call.request.match_info["session"], await call.body(PresenceBody)
-    return await _renew(call, name, presence_of(body, call.user(), name, lease_ms=_lease_ms(call)))
+    command = presence_of(body, call.user(), name, lease_ms=_lease_ms(call))
+    return await _renew(call, name, command, warning_about(body))
 
 
 async def withdraw(call: Call) -> web.Response:
@@ -236,7 +244,7 @@ async def beat(call: Call) -> web.Response:
         left_ms = max(expires - SystemClock().now().wall, call.api.beat_ms) + call.api.grace_ms
         lease_ms = min(command.lease_ms, max(left_ms, HTTP_LEASE_MS_MIN))
         command = msgspec.structs.replace(command, lease_ms=lease_ms)
-    return await _renew(call, body.session, command)
+    return await _renew(call, body.session, command, warning_about(body))
 
 
 async def leave(call: Call) -> web.Response:
@@ -260,13 +268,13 @@ def _lease_ms(call: Call) -> int:
     return max(_BEATS_MISSED * call.api.beat_ms, HTTP_LEASE_MS_MIN)
 
 
-async def _renew(call: Call, name: str, command: Publish) -> web.Response:
+async def _renew(call: Call, name: str, command: Publish, warning: str | UnsetType) -> web.Response:
     full = call.driver.refusal("")
     if full is not None:
         raise GatewayBusy(what=full, where="", retry_after_ms=_RETRY_MS)
     result = await call.run(command, call.permits())
     since, beat_ms = result.at or WallMs(0), min(command.lease_ms // 2, call.api.beat_ms)
-    return answer(Carried(command.user, name, since, command.lease_ms, beat_ms))
+    return answer(Carried(command.user, name, since, command.lease_ms, beat_ms, warning))
 
 
 async def _end(call: Call, name: str, user: UserId) -> web.Response:
@@ -316,6 +324,7 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     issued_before: int | None = None
     jti: str | None = None
     exp: int | None = None
+    warning: str | UnsetType = UNSET
 
 
 async def change_block(call: Call) -> web.Response:
@@ -363,13 +372,20 @@ async def _privacy(call: Call) -> Privacy:
 
 async def revoke(call: Call) -> web.Response:
     """Revoke one token by its id, or the tokens and permits that were issued before a time."""
-    command = revocation_of(await call.body(RevocationBody))
+    body = await call.body(RevocationBody)
+    command, warning = revocation_of(body), warning_about(body)
     result = await call.run(command)
     if isinstance(command, RevokeToken):
-        return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000))
+        return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000, warning=warning))
     before = (result.at or 0) // 1_000
     return answer(
-        Revoked(user=command.user, room=command.room, users=command.watched, issued_before=before)
+        Revoked(
+            user=command.user,
+            room=command.room,
+            users=command.watched,
+            issued_before=before,
+            warning=warning,
+        )
     )
 
 

@@ -12,8 +12,9 @@ from presence_actors.core import limits
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
+from presence_actors.edge.http.commands import Carried, Chosen, Revoked, UserActivity
 from presence_actors.edge.http.responses import Failure
-from presence_actors.edge.http.triggers import TriggerCancelled
+from presence_actors.edge.http.triggers import TriggerCancelled, TriggerSet
 from presence_actors.wire import http_bodies
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 
@@ -125,6 +126,10 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     ),
     TriggerCancelled: _meanings(
         ended="Whether this call has ended an armed trigger; null if a server of 0.4.0 took it."
+    ),
+    **dict.fromkeys(
+        (Carried, Chosen, Revoked, TriggerSet, UserActivity),
+        _meanings(warning="Only if a time in the body may be meant in another unit."),
     ),
     OnlineCount: _COMPLETENESS,
     **dict.fromkeys((OnlinePage, RoomsPage, TriggersPage), _COMPLETENESS | _NEXT),

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from presence_actors.core.commands import FindSources, WhenGone
@@ -19,7 +20,7 @@ from presence_actors.edge.http.calls import Call
 from presence_actors.edge.http.online import ask_slices, walking
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
-from presence_actors.wire.http_bodies import TriggerBody, trigger_of
+from presence_actors.wire.http_bodies import TriggerBody, trigger_of, warning_about
 from presence_actors.wire.peer import TRIGGERS_SUBJECT
 from presence_actors.wire.validation import FrameRefused, identifier, room_topic
 
@@ -44,13 +45,15 @@ class TriggerSet(_Named, frozen=True):
     """A trigger that is armed and saved."""
 
     after_ms: int
+    warning: str | UnsetType = UNSET
 
 
 async def set_trigger(call: Call) -> web.Response:
     """Set a trigger."""
-    command = trigger_of(await call.body(TriggerBody), call.request.match_info["trigger"])
+    body = await call.body(TriggerBody)
+    command = trigger_of(body, call.request.match_info["trigger"])
     await call.run(command)
-    return answer(TriggerSet(*_names(command), command.after_ms))
+    return answer(TriggerSet(*_names(command), command.after_ms, warning_about(body)))
 
 
 async def cancel(call: Call) -> web.Response:
@@ -88,7 +91,7 @@ async def page(call: Call) -> web.Response:
 
 
 def _page_after(last: ListedTrigger) -> str:
-    names = TriggerBody(user=last.user or msgspec.UNSET, room=last.room or msgspec.UNSET)
+    names = TriggerBody(user=last.user or UNSET, room=last.room or UNSET)
     return base64.urlsafe_b64encode(msgspec.json.encode((last.id, names))).decode().rstrip("=")
 
 

@@ -175,6 +175,28 @@ async def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
 
 
 @pytest.mark.slow
+async def test_a_time_that_may_be_in_another_unit_is_taken_with_a_warning(play: Play) -> None:
+    bare, dated = ("7200", " 7200.5", "7200ms"), (3_600, 7_200.5, 1_700_000_000)
+    async with QuickZone(webhook=("http://127.0.0.1:1/", KEY)) as cluster, Shop(cluster) as shop:
+        for route, body, field, times in (
+            ("PUT /v1/triggers/seat", {"user": "ann"}, "after", bare),
+            ("PUT /v1/users/ann/intent", {"status": "dnd"}, "for", bare),
+            ("PUT /v1/users/ann/activities/game", {}, "for", bare),
+            ("PUT /v1/users/ann/presence/phone", {}, "lease", bare),
+            ("POST /v1/heartbeat", {"session": "phone"}, "lease", bare),
+            ("POST /v1/revocations", {"jti": "t1"}, "exp", dated),
+            ("POST /v1/revocations", {"user": "bob"}, "issued_before", dated),
+        ):
+            answers = [await shop.ask(*route.split(), body | {field: time}) for time in times]
+            assert [status for status, _ in answers] == [200] * 3
+            warned = [one.get("warning", "").partition(" = ")[0] for _, one in answers]
+            assert warned == [field, field, ""], route
+        _, trigger = await shop.ask("PUT", "/v1/triggers/seat", {"user": "ann", "after": "3600"})
+    assert trigger["after_ms"] == 3_600
+    assert "means milliseconds; give 3600s for seconds" in trigger["warning"]
+
+
+@pytest.mark.slow
 async def test_an_app_server_publishes_an_http_session(play: Play) -> None:
     """The session lasts as long as it is renewed, at any gateway."""
     async with QuickZone(knobs=Knobs()) as cluster, Shop(cluster) as shop:
