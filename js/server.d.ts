@@ -257,8 +257,11 @@ export class Backend {
   setActivity<G = Meta>(user: string, name: string, data: GivenMeta<Meta, G>, options: { until: Time; offline?: boolean }): Promise<void>
   /** End an activity of `setActivity` at once. */
   clearActivity(user: string, name: string): Promise<void>
-  /** Send a message without a user to a room's listeners, at most once. */
-  send<P = Json>(room: string, event: string, payload?: Json | (P & AsJson<P>)): Promise<void>
+  /**
+   * Send a message without a user to a room's listeners, at most once. `timeoutMs` replaces the
+   * backend's timeout, and includes the wait behind other messages.
+   */
+  send<P = Json>(room: string, event: string, payload?: Json | (P & AsJson<P>), options?: { timeoutMs?: number | undefined }): Promise<void>
   /** Keep a device without a socket online. `session` names it. Repeat the call before the lease ends. */
   publish(user: string, session: string, options?: PublishOptions): Promise<HttpSession>
   /** End a session of `publish` at once. */

@@ -65,10 +65,11 @@ def case_of(name):
 class _Gateways:
     """The transport and the clock of the Python kit."""
 
-    turn = contextlib.nullcontext
-
     def __init__(self, replies):
         self._replies, self.requests, self.ms = list(replies), [], 0
+
+    def turn(self, *_):
+        return contextlib.nullcontext()
 
     def monotonic(self):
         return self.ms / 1_000

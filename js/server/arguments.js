@@ -181,6 +181,11 @@ const checkDetails = (value, depth) => {
   for (const member of Object.entries(value).flat()) checkDetails(member, depth + 1)
 }
 
+/** @param {number} timeoutMs */
+export const checkTimeout = (timeoutMs) => {
+  if (typeof timeoutMs !== "number" || !(timeoutMs > 0)) throw new UsageError(`timeoutMs = ${timeoutMs}: must be a number greater than 0`)
+}
+
 /** @param {Date | number} until */
 export const wallMs = (until) => {
   const ms = until instanceof Date ? until.getTime() : until

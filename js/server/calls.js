@@ -1,6 +1,6 @@
 // Every call of a backend, over `Gateways`. `../server.d.ts` has their types and documentation.
 
-import { baseUrl, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns, warnOfUndefined } from "./arguments.js"
+import { baseUrl, checkTimeout, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns, warnOfUndefined } from "./arguments.js"
 import { follow } from "./changes.js"
 import { UsageError, WebhookRefused } from "./errors.js"
 import { Gateways } from "./gateways.js"
@@ -41,7 +41,7 @@ export class Backend {
     const { key, webhookKey, namespace = "default", timeoutMs = 10_000 } = optionsOf(options, ["key", "webhookKey", "namespace", "timeoutMs", "fetch"])
     const roots = [...new Set((typeof urls === "string" ? [urls] : listOf(urls, "urls")).map(baseUrl))]
     if (!roots.length) throw new UsageError("urls is empty; give the URL of at least one gateway")
-    if (typeof timeoutMs !== "number" || !(timeoutMs > 0)) throw new UsageError(`timeoutMs = ${timeoutMs}: must be a number greater than 0`)
+    checkTimeout(timeoutMs)
     this.#signer = new Signer(key, namespace)
     this.#namespace = namespace
     warnOfUndefined("Backend", options, ["namespace"], 'all calls are for the namespace "default"')
@@ -192,10 +192,12 @@ export class Backend {
   }
 
   /** @type {Api["send"]} */
-  async send(room, event, payload = null) {
+  async send(room, event, payload = null, options = {}) {
+    const { timeoutMs } = optionsOf(options, ["timeoutMs"])
+    if (timeoutMs !== undefined) checkTimeout(timeoutMs)
     const body = { messages: [{ topic: topicOf(room), event: stringOf(event, "event"), payload }] }
     // The route has no scope. This one opens all rooms, also those of a closed cluster.
-    await this.#gateways.ask({ method: "POST", path: "/realtime/v1/api/broadcast", scopes: ["read"], body, isOnce: true })
+    await this.#gateways.ask({ method: "POST", path: "/realtime/v1/api/broadcast", scopes: ["read"], body, isOnce: true, timeoutMs })
   }
 
   /** @type {Api["publish"]} */

@@ -22,6 +22,7 @@ import { Exchange, sleep } from "./transport.js"
  * @property {number} [issuedBefore] For a command that also revokes: the last second of the tokens.
  * @property {boolean} [isStream] Whether its silence is allowed in full, also past the deadline of the call.
  * @property {boolean} [isOnce] Whether it must not be repeated if it may have run.
+ * @property {number} [timeoutMs] Replaces the backend's timeout, and includes all of the wait for a turn.
  */
 
 /** A gateway answers most routes within 2 s, if only with a 503. */
@@ -32,6 +33,8 @@ const PAUSE_MS = 100
 const PAUSE_MS_MAX = 2_000
 /** Of one queue. Each call under way takes a connection, and thousands at once would time out in the gateway's backlog. */
 const CALLS_MAX = 64
+/** A timer with a longer delay fires at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1
 /** Clocks that differ by more than this were set, or are wrong. */
 const SKEW_MS_MAX = 5_000
 /** A gateway without the route, which may be of an earlier release than the others. */
@@ -83,14 +86,27 @@ export class Gateways {
     const calledAt = performance.now()
     const body = call.body && jsonOf(call.body)
     const inTurn = this.#queues[call.method === "GET" ? "reads" : call.isOnce ? "messages" : "commands"]
-    return inTurn(() => {
-      // Waiting for a turn costs nothing while gateways answer. If none does, all calls fail together.
-      const attempts = new Attempts(this, call, body, Math.max(calledAt, this.#answeredAt) + this.timeoutMs)
-      return attempts.run(async (exchange, url, status) => {
+    const { timeoutMs } = call
+    /** @param {number} deadline */
+    const run = (deadline) =>
+      new Attempts(this, call, body, deadline).run(async (exchange, url, status) => {
         const text = await exchange.text()
         this.#answeredAt = performance.now()
         return decoded(text || (status === 202 ? "{}" : ""), call.field, url)
       })
+    // Waiting for a turn costs nothing while gateways answer. If none does, all calls fail together.
+    if (timeoutMs === undefined) return inTurn(() => run(Math.max(calledAt, this.#answeredAt) + this.timeoutMs))
+    return new Promise((resolve, reject) => {
+      let isGivenUp = false
+      const giveUp = () => {
+        isGivenUp = true
+        reject(noAnswer())
+      }
+      const timer = setTimeout(giveUp, Math.min(timeoutMs, TIMER_MS_MAX))
+      inTurn(async () => {
+        clearTimeout(timer)
+        return isGivenUp || run(calledAt + timeoutMs)
+      }).then(resolve, reject)
     })
   }
 
@@ -309,9 +325,12 @@ class Attempts {
 
   #unavailable() {
     const reasons = Array.from(this.#failures, ([url, reason]) => `${url}: ${reason}`).join("; ")
-    return new Unavailable(`no gateway has answered in time (${reasons || "the call waited behind others"})`, this.#askedWaitMs || undefined)
+    return noAnswer(reasons, this.#askedWaitMs || undefined)
   }
 }
+
+/** @type {(reasons?: string, retryAfterMs?: number) => Unavailable} */
+const noAnswer = (reasons, retryAfterMs) => new Unavailable(`no gateway has answered in time (${reasons || "the call waited behind others"})`, retryAfterMs)
 
 /**
  * @param {Headers} headers

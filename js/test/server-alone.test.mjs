@@ -55,6 +55,18 @@ test("a read or a command does not wait behind messages, nor a read behind comma
   await Promise.all(waiting)
 })
 
+test("the timeout of a message ends its wait behind others, and it is then never sent", async (t) => {
+  const releasing = new EventEmitter().setMaxListeners(0)
+  const released = once(releasing, "release")
+  const fetch = t.mock.fn(() => released.then(blocks))
+  const presence = new Backend(A, { fetch })
+  const patient = CALLS.map(() => presence.send("a", "e", null, { timeoutMs: Infinity }))
+  await assert.rejects(presence.send("a", "hasty", null, { timeoutMs: 10 }), /^Unavailable: .* waited behind others/)
+  releasing.emit("release")
+  await Promise.all([...patient, presence.send("a", "e")])
+  assert.equal(fetch.mock.callCount(), CALLS.length + 1)
+})
+
 test("a message moves on only if the error of Bun or Deno says that there was no connection", async () => {
   const deno = (message) => new TypeError("fetch failed", { cause: new Error(`error sending request for url (${A}/): ${message}`) })
   const bun = (fields) => Object.assign(new TypeError("failed"), fields)

@@ -48,10 +48,17 @@ class AsyncTransport:
         if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
             await session.close()
 
-    def turn(self, queue: str) -> asyncio.Semaphore:
-        """Return a queue of the running loop; see `Transport`."""
+    @contextlib.asynccontextmanager
+    async def turn(self, queue: str, within_s: float | None) -> AsyncIterator[None]:
+        """Wait in a queue of the running loop; see `Transport`."""
         loop = asyncio.get_running_loop()
-        return self._turns.setdefault((loop, queue), asyncio.Semaphore(CALLS_MAX))
+        turns = self._turns.setdefault((loop, queue), asyncio.Semaphore(CALLS_MAX))
+        async with asyncio.timeout(within_s):
+            await turns.acquire()
+        try:
+            yield
+        finally:
+            turns.release()
 
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:

@@ -128,8 +128,7 @@ class Signer:
         )
         if not access.urls:
             raise UsageError("urls is empty", remedy="give the URL of at least one gateway")
-        if not timeout_s > 0:
-            raise UsageError(f"timeout_s = {timeout_s}: must be greater than 0")
+        _check_timeout(timeout_s)
         self._gateways = Gateways(access, namespace, timeout_s, self._transport())
         self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
         if slip := slip_in_token_key(access.key or b""):
@@ -456,17 +455,22 @@ class AsyncBackend(Signer):
         checked(Activity(name=name))
         await self._command("DELETE", f"{_path(user)}/activities/{_quoted(name)}", Scope.INTENT)
 
-    async def send(self, room: str, event: str, payload: object = None) -> None:
+    async def send(
+        self, room: str, event: str, payload: object = None, *, timeout_s: float | None = None
+    ) -> None:
         """Send a message without a user to a room's listeners, at most once.
 
         If the answer is lost, this raises `Unavailable`, and the message may have arrived.
+        `timeout_s` replaces the backend's timeout, and includes the wait behind other messages.
         """
+        if timeout_s is not None:
+            _check_timeout(timeout_s)
         topic = topic_of(room)
         checked(Speak(topic=topic, event=event, payload=payload))
         body = {"messages": [{"topic": topic, "event": event, "payload": payload}]}
         # The route has no scope. This one opens all rooms, also those of a closed cluster.
         call = Call("POST", "/realtime/v1/api/broadcast", (Scope.READ,), body, is_repeatable=False)
-        await self._gateways.ask(call, _Done)
+        await self._gateways.ask(call._replace(timeout_s=timeout_s), _Done)
 
     async def publish(
         self,
@@ -653,6 +657,11 @@ def _bytes(value: object, what: str) -> bytes:
     if isinstance(value, str):
         return value.encode(errors="surrogatepass")
     raise UsageError(f"{what} is a {type(value).__name__}", remedy="give its bytes or its text")
+
+
+def _check_timeout(timeout_s: float) -> None:
+    if not hasattr(timeout_s, "__round__") or not timeout_s > 0:
+        raise UsageError(f"timeout_s = {timeout_s!r:.40}: must be a number greater than 0")
 
 
 def _names(names: Iterable[str], what: str) -> list[str]:

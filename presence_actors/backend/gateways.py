@@ -49,6 +49,7 @@ _SKEW_MS_MAX: Final = 5_000
 #: A gateway without the route, which may be of an earlier release than the others.
 _NO_ROUTE: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
 _PASSING: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+_WAITED: Final = "the call waited behind others"
 
 
 class RequestRefused(UsageError):
@@ -90,6 +91,8 @@ class Call(NamedTuple):
     issued_before: int | None = None
     #: False if a second copy would have an effect of its own.
     is_repeatable: bool = True
+    #: Replaces the backend's timeout, and includes all of the wait for a turn.
+    timeout_s: float | None = None
 
     @property
     def queue(self) -> str:
@@ -153,8 +156,16 @@ class Gateways:
             RemoteProtocolError: The answer is not that of a gateway.
         """
         called_at = time.monotonic()
-        async with self.transport.turn(call.queue):
-            attempts = _Attempts(self, call, max(called_at, self._answered_at) + self.timeout_s)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                await stack.enter_async_context(self.transport.turn(call.queue, call.timeout_s))
+            except TimeoutError:
+                raise _no_answer(_WAITED) from None
+            if call.timeout_s is None:
+                deadline = max(called_at, self._answered_at) + self.timeout_s
+            else:
+                deadline = called_at + call.timeout_s
+            attempts = _Attempts(self, call, deadline)
             while True:
                 url, request = await attempts.next()
                 try:
@@ -336,14 +347,13 @@ class _Attempts:
 
     def _unavailable(self) -> Unavailable:
         reasons = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
-        untried = (
-            "the call waited behind others" if self._gateways.access.urls else "none is running"
-        )
-        return Unavailable(
-            what=f"no gateway has answered in time ({reasons or untried})",
-            where="",
-            retry_after_ms=1_000 * min(self._waits_s, default=0) or None,
-        )
+        untried = _WAITED if self._gateways.access.urls else "none is running"
+        return _no_answer(reasons or untried, 1_000 * min(self._waits_s, default=0) or None)
+
+
+def _no_answer(reasons: str, retry_after_ms: int | None = None) -> Unavailable:
+    what = f"no gateway has answered in time ({reasons})"
+    return Unavailable(what=what, where="", retry_after_ms=retry_after_ms)
 
 
 def _key_remedy(key: bytes | None) -> str:

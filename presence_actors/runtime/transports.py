@@ -88,8 +88,14 @@ class Reply(NamedTuple):
 class Transport(Protocol):
     """Everything that a call waits for."""
 
-    def turn(self, queue: str) -> contextlib.AbstractAsyncContextManager[object]:
-        """Wait until fewer than `CALLS_MAX` calls of a queue are under way, and count as one."""
+    def turn(
+        self, queue: str, within_s: float | None
+    ) -> contextlib.AbstractAsyncContextManager[object]:
+        """Wait until fewer than `CALLS_MAX` calls of a queue are under way, and count as one.
+
+        Raises:
+            TimeoutError: The turn has not come within the time, if one is given.
+        """
         ...
 
     def open(self, request: Request) -> contextlib.AbstractAsyncContextManager[Reply]:
@@ -123,10 +129,15 @@ class BlockingTransport:
         _close_all(self._idle)
 
     @contextlib.asynccontextmanager
-    async def turn(self, queue: str) -> AsyncIterator[None]:
+    async def turn(self, queue: str, within_s: float | None) -> AsyncIterator[None]:
         """Block until it is this thread's turn; see `Transport`."""
-        with self._turns.setdefault((os.getpid(), queue), threading.Semaphore(CALLS_MAX)):
+        turns = self._turns.setdefault((os.getpid(), queue), threading.Semaphore(CALLS_MAX))
+        if not turns.acquire(timeout=within_s and min(within_s, threading.TIMEOUT_MAX)):
+            raise TimeoutError
+        try:
             yield
+        finally:
+            turns.release()
 
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:

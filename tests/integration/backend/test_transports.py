@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import re
 import socket
 import ssl
@@ -103,11 +104,13 @@ async def calling(kind, counter, *, others=(), is_entered=True):
             stack.enter_context(backend)
             threads = stack.enter_context(ThreadPoolExecutor(CALLERS))
             start = partial(asyncio.get_running_loop().run_in_executor, threads)
-            yield lambda name, *arguments: start(getattr(backend, name), *arguments)
+            yield lambda name, *given, **named: start(
+                partial(getattr(backend, name), *given, **named)
+            )
         else:
             if is_entered:
                 await stack.enter_async_context(backend)
-            yield lambda name, *arguments: getattr(backend, name)(*arguments)
+            yield lambda name, *given, **named: getattr(backend, name)(*given, **named)
 
 
 @pytest.mark.parametrize(
@@ -142,6 +145,28 @@ async def test_a_read_and_a_command_do_not_wait_behind_messages(kind, monkeypatc
             writer.close()
         assert await asyncio.gather(*calls) == [None, None, []]
     assert [method for method, _ in held] == [b"POST", b"DELETE", b"GET"]
+
+
+@pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+async def test_the_timeout_of_a_message_ends_its_wait_behind_others(kind, monkeypatch):
+    for module in (transports, async_transport):
+        monkeypatch.setattr(module, "CALLS_MAX", 1)
+    arrived = asyncio.Queue()
+
+    async def hold(reader, writer):
+        arrived.put_nowait((await reader.readuntil(b"}]}"), writer))
+
+    async with calling(kind, SimpleNamespace(serve=hold)) as call:
+        for event in ("first", "last"):
+            patient = asyncio.ensure_future(call("send", "x", event, timeout_s=math.inf))
+            request, writer = await arrived.get()
+            with contextlib.closing(writer):
+                assert event.encode() in request
+                with pytest.raises(Unavailable, match="waited behind others"):
+                    await call("send", "x", "hasty", timeout_s=0.01)
+                writer.write(b"HTTP/1.0 202 Accepted\r\n\r\n")
+            await patient
+    assert arrived.empty()
 
 
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])

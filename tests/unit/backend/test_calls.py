@@ -34,8 +34,6 @@ HEADERS = ("Retry-After", "Presence-Time")
 class Script:
     """Answers each request with the next reply: (status, body, *HEADERS), or an error."""
 
-    turn = contextlib.nullcontext
-
     def __init__(self, replies):
         self.replies, self.requests, self.now = list(replies), [], 0.0
 
@@ -58,6 +56,9 @@ class Script:
             return next(parts, b"")
 
         yield Reply(status, dict(zip(HEADERS, values, strict=False)).get, read)
+
+    def turn(self, *_):
+        return contextlib.nullcontext()
 
     async def sleep(self, seconds):
         self.now += seconds
@@ -106,7 +107,7 @@ def test_the_queue_uses_up_the_timeout_only_while_no_call_succeeds(scripted, oth
     backend, script = scripted(NOBODY)
 
     @contextlib.asynccontextmanager
-    async def long_turn(_queue):
+    async def long_turn(*_):
         del script.turn
         script.now += 60
         if others_succeed:
