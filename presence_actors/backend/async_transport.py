@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import weakref
 from collections.abc import AsyncIterator, Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import aiohttp
 import yarl
@@ -26,11 +26,25 @@ __all__ = ["AsyncTransport"]
 T = TypeVar("T")
 
 
-class AsyncTransport:
-    """Uses aiohttp. A loop keeps its connections only after `start_pooling`."""
+class _Pool:
+    """The connections of one loop, and the number of transports that keep them open."""
 
     def __init__(self) -> None:
-        self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
+        self.connector, self.keepers = _connector(), 0
+
+
+_POOLS: Final = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, _Pool]()
+
+
+class AsyncTransport:
+    """Uses aiohttp. It keeps connections only after `start_pooling`, and shares them in its loop.
+
+    Otherwise an app with a backend for each tenant would run out of open files.
+    """
+
+    def __init__(self) -> None:
+        #: Each transport has a session of its own, since that holds a proxy's cookies.
+        self._kept: dict[asyncio.AbstractEventLoop, tuple[_Pool, aiohttp.ClientSession]] = {}
         #: Only a loop's calls keep its entry, so that a finished loop leaves nothing behind.
         self._turns = weakref.WeakValueDictionary[tuple[object, str], asyncio.Semaphore]()
 
@@ -40,13 +54,22 @@ class AsyncTransport:
     def start_pooling(self) -> None:
         """Keep the connections of the running loop open, until `close`."""
         loop = asyncio.get_running_loop()
-        if loop not in self._sessions:
-            self._sessions[loop] = _session()
+        if loop not in self._kept:
+            pool = _POOLS[loop] = _POOLS.get(loop) or _Pool()
+            pool.keepers += 1
+            self._kept[loop] = pool, _session(pool.connector)
 
     async def close(self) -> None:
-        """Close the connections of the running loop."""
-        if (session := self._sessions.pop(asyncio.get_running_loop(), None)) is not None:
-            await session.close()
+        """Close the connections of the running loop, unless another transport keeps them."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._kept:
+            return
+        pool, session = self._kept.pop(loop)
+        session.detach()
+        pool.keepers -= 1
+        if not pool.keepers:
+            del _POOLS[loop]
+            await pool.connector.close()
 
     @contextlib.asynccontextmanager
     async def turn(self, queue: str, within_s: float | None) -> AsyncIterator[None]:
@@ -63,12 +86,12 @@ class AsyncTransport:
     @contextlib.asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[Reply]:
         """Send a request; see `Transport`."""
-        kept = None if request.is_retry else self._sessions.get(asyncio.get_running_loop())
+        kept = None if request.is_retry else self._kept.get(asyncio.get_running_loop())
         silence_s = request.silence_s
         timeout = aiohttp.ClientTimeout(connect=min(CONNECT_S, silence_s), sock_read=silence_s)
         try:
             async with (
-                _session() if kept is None else contextlib.nullcontext(kept) as session,
+                contextlib.nullcontext(kept[1]) if kept else _session(_connector()) as session,
                 session.request(
                     request.method,
                     yarl.URL(request.url, encoded=True),
@@ -95,9 +118,12 @@ class AsyncTransport:
         return await asyncio.to_thread(function)
 
 
-def _session() -> aiohttp.ClientSession:
+def _connector() -> aiohttp.TCPConnector:
     # Without a limit, since event streams would otherwise use up the connections of the calls.
-    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=IDLE_S)
+    return aiohttp.TCPConnector(limit=0, keepalive_timeout=IDLE_S)
+
+
+def _session(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(connector=connector, middlewares=[_once, via_proxy])
 
 

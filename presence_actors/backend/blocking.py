@@ -48,8 +48,9 @@ def _blocking(
 class Backend(Signer):
     """An app server's access to a cluster. See `Signer` for the arguments, and `AsyncBackend`.
 
-    Create one for the whole program. It may be used by several threads and after a `fork`, and be
-    passed to Ray tasks, actors and Serve deployments.
+    Create one for the whole program, or one for each tenant: all share their connections. It may be
+    used by several threads and after a `fork`, and be passed to Ray tasks, actors and Serve
+    deployments.
     """
 
     _transport: ClassVar[type[Transport]] = BlockingTransport

@@ -252,9 +252,9 @@ class AsyncBackend(Signer):
     """An app server's access to a cluster, for asyncio. See `Signer` for the arguments.
 
     It works in any event loop, and opens a connection for each request. Within ``async with`` it
-    keeps its connections. Each call may raise `RequestRefused`, or `Unavailable` if no gateway
-    answers. A command may then still take effect. Any number of calls may be made at once: they
-    wait for their turn.
+    keeps its connections, and shares them with the other backends of the loop. Each call may raise
+    `RequestRefused`, or `Unavailable` if no gateway answers. A command may then still take effect.
+    Any number of calls may be made at once: they wait for their turn.
     """
 
     _transport: ClassVar[type[Transport]] = AsyncTransport

@@ -111,22 +111,36 @@ class Transport(Protocol):
         ...
 
 
-class BlockingTransport:
-    """Uses `http.client`. Threads share the idle connections, and processes do not."""
+class _Pool:
+    """The idle connections to one server. They close once no transport that used them is left."""
 
     def __init__(self) -> None:
-        #: By process id and origin. After a `fork` the child must not write to the parent's.
-        self._idle: dict[tuple[int, yarl.URL], _Idle] = {}
+        self.idle: _Idle = []
+        weakref.finalize(self, _close, self.idle)
+
+
+#: By process id, origin and proxy. After a `fork` the child must not write to the parent's.
+_POOLS: Final = weakref.WeakValueDictionary[tuple[int, yarl.URL, yarl.URL | None], _Pool]()
+
+
+class BlockingTransport:
+    """Uses `http.client`. All threads and transports of a process share the idle connections.
+
+    Otherwise an app with a backend for each tenant would run out of open files.
+    """
+
+    def __init__(self) -> None:
+        self._pools: set[_Pool] = set()
         #: By process id, since a child does not have the threads that would end their turns.
         self._turns: dict[tuple[int, str], threading.Semaphore] = {}
-        weakref.finalize(self, _close_all, self._idle)
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), ()
 
     def close(self) -> None:
-        """Close the idle connections."""
-        _close_all(self._idle)
+        """Close the idle connections to the servers that this transport has called."""
+        for pool in list(self._pools):
+            _close(pool.idle)
 
     @contextlib.asynccontextmanager
     async def turn(self, queue: str, within_s: float | None) -> AsyncIterator[None]:
@@ -143,10 +157,13 @@ class BlockingTransport:
     async def open(self, request: Request) -> AsyncIterator[Reply]:
         """Send a request; see `Transport`."""
         url = yarl.URL(request.url, encoded=True)
-        idle = self._idle.setdefault((os.getpid(), url.origin()), [])
+        proxy = yarl.URL(address) if (address := proxy_for(request.url)) else None
+        key = (os.getpid(), url.origin(), proxy)
+        pool = _POOLS.get(key) or _POOLS.setdefault(key, _Pool())
+        self._pools.add(pool)
         try:
             with contextlib.ExitStack() as unfinished:
-                connection, response = _send(request, url, idle)
+                connection, response = _send(request, url, proxy, pool.idle)
                 unfinished.callback(connection.close)
 
                 async def read() -> bytes:
@@ -156,7 +173,7 @@ class BlockingTransport:
                     if not part and not response.will_close:
                         unfinished.pop_all()
                         response.close()
-                        idle.append((connection, time.monotonic()))
+                        pool.idle.append((connection, time.monotonic()))
                     return part
 
                 with response:
@@ -174,10 +191,9 @@ class BlockingTransport:
 
 
 def _send(
-    request: Request, url: yarl.URL, idle: _Idle
+    request: Request, url: yarl.URL, proxy: yarl.URL | None, idle: _Idle
 ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
     """Send a request on an idle connection, or on a new one if the server has closed those."""
-    proxy = yarl.URL(address) if (address := proxy_for(request.url)) else None
     is_relayed = proxy is not None and url.scheme == "http"
     headers = {**request.headers, **(_login(proxy) if is_relayed else {})}
     target = request.url if is_relayed else url.raw_path_qs
@@ -253,11 +269,6 @@ def _close(idle: _Idle) -> None:
     with contextlib.suppress(IndexError):
         while True:
             idle.pop()[0].close()
-
-
-def _close_all(pools: dict[tuple[int, yarl.URL], _Idle]) -> None:
-    for idle in list(pools.values()):
-        _close(idle)
 
 
 def finish(work: Awaitable[T]) -> T:

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import SimpleNamespace
 
+import jwt
 import pytest
 import yarl
 
@@ -72,9 +73,10 @@ class Counter:
     def __init__(self, *, hangs_up_at=None, keeps_alive=True):
         self.requests, self.open, self.most = [], 0, 0
         self.hangs_up_at, self.keeps_alive = hangs_up_at, keeps_alive
-        self.has_closed = asyncio.Event()
+        self.connections, self.has_closed = 0, asyncio.Event()
 
     async def serve(self, reader, writer):
+        self.connections += 1
         with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
             while head := await reader.readuntil(b"\r\n\r\n"):
                 await reader.readexactly(int([0, *re.findall(rb"Length: (\d+)", head)][-1]))
@@ -194,6 +196,31 @@ async def test_a_message_passes_a_stopped_gateway_and_a_closed_connection(kind):
             await asyncio.sleep(0.01)  # For aiohttp to read the end.
             await call("send", "x", "y")
     assert len(counter.requests) == 2
+
+
+@pytest.mark.parametrize("kind", [Backend, AsyncBackend])
+async def test_tenants_share_a_connection_until_the_last_has_gone(kind):
+    counter, names = Counter(), ["first", "second", "third"]
+    async with await asyncio.start_server(counter.serve, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        tenants = [kind(url, key="k" * 32, namespace=name) for name in names]
+        if kind is Backend:
+            for tenant in tenants:
+                await asyncio.to_thread(tenant.kick, "x")
+            del tenants[:-1]
+            await asyncio.to_thread(tenant.kick, "x")
+            del tenants, tenant
+        else:
+            async with tenants[2]:
+                async with tenants[0], tenants[1]:
+                    for tenant in tenants:
+                        await tenant.kick("x")
+                await tenant.kick("x")
+        assert counter.connections == 1
+        await counter.has_closed.wait()
+    tokens = [re.search(rb"Bearer (\S+)", head)[1] for head in counter.requests]
+    claims = [jwt.decode(token, options={"verify_signature": False}) for token in tokens]
+    assert [one["ns"] for one in claims] == [*names, "third"]
 
 
 def test_no_tls_context_is_used_after_gevent_has_replaced_its_class(monkeypatch):
