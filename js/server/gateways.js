@@ -33,6 +33,8 @@ const PAUSE_MS = 100
 const PAUSE_MS_MAX = 2_000
 /** Of one queue. Each call under way takes a connection, and thousands at once would time out in the gateway's backlog. */
 const CALLS_MAX = 64
+/** Cloudflare holds back the further fetches of a request, and that wait would count as a gateway's silence. */
+const WORKER_CALLS_MAX = 6
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 /** Clocks that differ by more than this were set, or are wrong. */
@@ -45,10 +47,21 @@ const LANDMARK = "/v1/presence.d.ts"
 
 /**
  * Return a function that runs a call in its turn. Edge runtimes drop the unfinished work of a request without running
- * its `finally`, so a turn would be lost to all later requests. There no call waits.
+ * its `finally`, so a turn would be lost to all later requests. There a call waits only for those that were made
+ * together with it, with no `await` between them, and so belong to the same request.
  * @returns {<T>(run: () => Promise<T>) => Promise<T>}
  */
-const newQueue = () => (globalThis.navigator?.userAgent === "Cloudflare-Workers" || "EdgeRuntime" in globalThis ? (run) => run() : pLimit(CALLS_MAX))
+const newQueue = () => {
+  const isWorker = globalThis.navigator?.userAgent === "Cloudflare-Workers"
+  if (!isWorker && !("EdgeRuntime" in globalThis)) return pLimit(CALLS_MAX)
+  /** @type {ReturnType<typeof pLimit> | undefined} */
+  let together
+  return (run) => {
+    if (!together) queueMicrotask(() => (together = undefined))
+    together ??= pLimit(isWorker ? WORKER_CALLS_MAX : CALLS_MAX)
+    return together(run)
+  }
+}
 
 /** The gateways of a cluster. Calls stay at one until it fails, so that they keep their order. */
 export class Gateways {

@@ -82,16 +82,45 @@ test("a message moves on only if the error of Bun or Deno says that there was no
   }
 })
 
-test("on workerd, calls that never end hold up no other", async (t) => {
+const beWorkerd = (t) => {
   const navigator = Object.getOwnPropertyDescriptor(globalThis, "navigator") ?? { value: undefined }
   Object.defineProperty(globalThis, "navigator", { value: { userAgent: "Cloudflare-Workers" }, configurable: true })
   t.after(() => Object.defineProperty(globalThis, "navigator", navigator))
   t.mock.timers.enable({ apis: ["setTimeout"] })
+}
+
+test("on workerd, calls that never end hold up none of a later request", async (t) => {
+  beWorkerd(t)
   const fetch = t.mock.fn(() => new Promise(() => {}))
   const presence = new Backend(A, { fetch })
-  for (const user of CALLS) void presence.blocked(user)
-  await idle()
+  for (const user of CALLS) {
+    void presence.blocked(user)
+    await idle()
+  }
   assert.equal(fetch.mock.callCount(), CALLS.length)
+})
+
+test("on hosted Workers, which run six fetches at a time, 200 calls at once all succeed", async (t) => {
+  beWorkerd(t)
+  let [ms, outcomes] = [0, undefined]
+  t.mock.method(performance, "now", () => ms)
+  const fetches = new Set()
+  const fetch = (_, { signal }) =>
+    new Promise((resolve, reject) => {
+      fetches.add(resolve)
+      signal.addEventListener("abort", () => fetches.delete(resolve) && reject(signal.reason))
+    })
+  const presence = new Backend(A, { fetch })
+  const kinds = [(user) => presence.blocked(user), (user) => presence.kick(user), (room) => presence.send(room, "e")]
+  const calls = CALLS.map((name, index) => kinds[index % 3](name))
+  void Promise.allSettled(calls).then((all) => (outcomes = all))
+  for (await idle(); !outcomes; await idle()) {
+    ms += 500
+    t.mock.timers.tick(250)
+    t.mock.timers.tick(250)
+    for (const answer of [...fetches].slice(0, 6)) if (fetches.delete(answer)) answer(blocks())
+  }
+  assert.equal(outcomes.filter(({ status }) => status === "fulfilled").length, 200)
 })
 
 test("in an outage all waiting calls fail after one timeout", async (t) => {

@@ -11,6 +11,7 @@ const backendAt = (url) => (shared ??= new Backend(url, { key: "a secret of thir
 const JOBS = {
   cases: playAll,
   read: (url) => backendAt(url).blocked("x"),
+  readAtOnce: (url, count) => Promise.all(Array.from({ length: count }, () => backendAt(url).blocked("x"))),
   send: (url) => backendAt(url).send("a", "e").then(() => "sent"),
   sendWithoutWaiting(url, count) {
     for (let sent = 0; sent < count; sent++) void backendAt(url).send("a", "e")

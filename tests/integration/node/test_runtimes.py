@@ -154,6 +154,13 @@ def test_on_workerd_all_requests_of_two_bursts_are_answered(workerd):
             assert list(pool.map(workerd, ["read"] * 100, [url] * 100)) == [[]] * 100
 
 
+def test_on_workerd_the_calls_that_take_turns_in_concurrent_requests_are_answered(workerd):
+    with _gateway() as (url, _), ThreadPoolExecutor(10) as pool:
+        assert (
+            list(pool.map(workerd, ["readAtOnce"] * 10, [url] * 10, [20] * 10)) == [[[]] * 20] * 10
+        )
+
+
 def test_on_workerd_calls_that_end_with_their_request_hold_up_no_later_one(workerd):
     with _gateway() as (url, _):
         assert workerd("sendWithoutWaiting", url, 70) == "begun"
