@@ -13,6 +13,7 @@ import pytest
 
 from presence_actors import Knobs
 from presence_actors.backend import Backend
+from presence_actors.core.replica import trigger_orders
 from presence_actors.embedded import Server
 from tests.integration.examples.reader import code_blocks
 from tests.integration.examples.test_readme import block_with
@@ -23,13 +24,13 @@ from tests.project_files import ROOT, text_of
 *TYPESCRIPT, PYTHON, TS_STATUSES, PY_STATUSES, SEEMS_GONE = code_blocks("docs/acting.md")
 DESK = ROOT / "examples/desk"
 KEYS = {"TOKEN_KEY": "t" * 32, "WEBHOOK_KEY": "w" * 32}
-#: Takes each line as a call of `lock` or a request, and prints the status as Next.js would send it.
+#: Takes each line as a call for a lock or as a request, and prints the status as Next.js would.
 _MAIN = """
 import { createInterface } from "node:readline"
-import { lock } from "./lib/locks"
+import * as locks from "./lib/locks"
 import { POST } from "./route"
 const run = (given) => Array.isArray(given)
-  ? lock(...given).then(() => new Response())
+  ? locks[given[0]](...given.slice(1)).then(() => new Response())
   : POST(new Request("http://127.0.0.1/", { method: "POST", ...given }))
 for await (const line of createInterface({ input: process.stdin })) {
   console.log(await run(JSON.parse(line)).then(({ status }) => String(status), () => "500"))
@@ -44,6 +45,9 @@ class PythonApp:
         tables = "{TABLE}; {TABLES}; INSERT INTO tickets VALUES ('101', NULL)"
         self._run(tables.format_map(self._names), script=True)
         self.lock = self._names["lock"]
+
+    def give_back(self, ticket, agent):
+        self._names["give_back"](ticket, agent)
 
     def close(self):
         self._names["presence"].close()
@@ -104,7 +108,10 @@ class TypeScriptApp:
         return self._ask({"headers": headers, "body": body.decode()})
 
     def lock(self, ticket, agent):
-        assert self._ask([ticket, agent]) == 200
+        assert self._ask(["lock", ticket, agent]) == 200
+
+    def give_back(self, ticket, agent):
+        assert self._ask(["giveBack", ticket, agent]) == 200
 
     def locks(self):
         locks = json.loads(self._file.read_text())["locks"]
@@ -233,6 +240,14 @@ def each_app(*names):
     return pytest.mark.parametrize("app", apps, indirect=True)
 
 
+def trigger_of(server, user):
+    def found():
+        return list(server.backend.triggers(user=user, room="ticket:101")) or None
+
+    (trigger,) = until(found, within_s=5, what=f"{user} has a trigger")
+    return trigger.id
+
+
 def test_the_page_shows_the_files_of_the_desk():
     """The desk's build checks their types."""
     files = ("lib/locks.ts", "app/api/presence/route.ts", "lib/statuses.ts")
@@ -241,19 +256,13 @@ def test_the_page_shows_the_files_of_the_desk():
 
 @each_app("python", "typescript", "readme")
 def test_a_lock_is_released_only_by_its_own_trigger(server, route, app, staging):
-    def trigger_of(user):
-        def found():
-            return list(server.backend.triggers(user=user, room="ticket:101"))
-
-        (trigger,) = until(found, within_s=5, what=f"{user} has a trigger")
-        return trigger.id
-
     for agent in ("alice", "bob"):
         app.lock("101", agent)
-    first = trigger_of("alice")
+    first = trigger_of(server, "alice")
 
-    # Neither the trigger of a refused lock releases it, nor another tenant's with the same id.
-    server.fire(trigger_of("bob"))
+    # Neither a trigger that has outlived its lock releases it, nor another tenant's with its id.
+    server.backend.when_gone("uncancelled", user="bob", room="ticket:101")
+    server.fire("uncancelled")
     staging.when_gone(first, user="alice", room="ticket:101")
     server.fire(first, namespace="staging")
     assert app.locks() == {"101": "alice"}
@@ -264,6 +273,27 @@ def test_a_lock_is_released_only_by_its_own_trigger(server, route, app, staging)
     app.lock("101", "alice")
     assert [app.handle(headers, body) for headers, body, _ in route.requests] == [200] * 3
     assert app.locks() == {"101": "alice"}
+
+
+@each_app("python", "typescript", "readme")
+def test_refused_locks_do_not_use_up_the_triggers_of_a_colleague(server, app, monkeypatch):
+    monkeypatch.setattr(trigger_orders, "TRIGGERS_PER_TARGET_MAX", 2)
+    for agent in ("alice", "bob", "bob", "bob"):
+        app.lock("101", agent)
+    server.fire(trigger_of(server, "alice"))
+    app.lock("101", "bob")
+    assert app.locks() == {"101": "bob"}
+
+
+@each_app("python", "typescript")
+def test_locks_that_are_given_back_do_not_use_up_her_triggers(app, monkeypatch):
+    monkeypatch.setattr(trigger_orders, "TRIGGERS_PER_TARGET_MAX", 2)
+    for _ in range(3):
+        app.lock("101", "alice")
+        app.give_back("101", "bob")
+        assert app.locks() == {"101": "alice"}
+        app.give_back("101", "alice")
+        assert app.locks() == {}
 
 
 @each_app("python", "typescript")
