@@ -1,5 +1,6 @@
 """The backend of the community. It owns names, roles and messages, and signs what others see."""
 
+import logging
 import time
 from collections import deque
 from collections.abc import Callable
@@ -9,11 +10,21 @@ from pathlib import Path
 from typing import Annotated, Literal
 from uuid import uuid4
 
-from fastapi import APIRouter, Body, Depends, FastAPI, HTTPException, Query, Request
+from fastapi import (
+    APIRouter,
+    BackgroundTasks,
+    Body,
+    Depends,
+    FastAPI,
+    HTTPException,
+    Query,
+    Request,
+)
 from fastapi.responses import PlainTextResponse
 from fastapi.staticfiles import StaticFiles
 
 from presence_actors.backend import Backend
+from presence_actors.errors import Unavailable
 
 ROOM = "general"
 #: A page that ignores a change of its name or role shows the old one for at most this long.
@@ -44,7 +55,10 @@ class Community:
 
     def announce(self) -> None:
         """Tell the open pages to load the community again."""
-        self.presence.send(ROOM, "changed", {})
+        try:  # A long wait would use up the threads that also serve the routes.
+            self.presence.send(ROOM, "changed", {}, timeout_s=2)
+        except Unavailable as error:
+            logging.getLogger(__name__).warning("The pages were not told of a change: %s", error)
 
 
 def community_of(request: Request) -> Community:
@@ -63,6 +77,12 @@ def caller(here: Here, login: Annotated[str, Query(alias="as")]) -> Member:
     return here.members[login]
 
 
+def announce_afterwards(here: Here, tasks: BackgroundTasks) -> None:
+    """Announce a route's change after its response, so that an outage holds up no caller."""
+    tasks.add_task(here.announce)
+
+
+ANNOUNCED = [Depends(announce_afterwards)]
 Me = Annotated[Member, Depends(caller)]
 Switch = Annotated[bool, Body(embed=True)]
 api = APIRouter(prefix="/api")
@@ -93,16 +113,13 @@ def permit(here: Here, me: Me) -> str:
     )
 
 
-@api.put("/name")
-def rename(
-    here: Here, me: Me, name: Annotated[str, Body(embed=True, pattern=r"\S", max_length=32)]
-) -> None:
+@api.put("/name", dependencies=ANNOUNCED)
+def rename(me: Me, name: Annotated[str, Body(embed=True, pattern=r"\S", max_length=32)]) -> None:
     """Change the caller's name. Each of their pages then fetches a new token."""
     me.name = name.strip()
-    here.announce()
 
 
-@api.put("/mods/{user}")
+@api.put("/mods/{user}", dependencies=ANNOUNCED)
 def set_mod(here: Here, me: Me, user: str, on: Switch) -> None:
     """Promote or demote a member. The database decides who may: a profile is only for display."""
     if user not in here.members:
@@ -110,7 +127,6 @@ def set_mod(here: Here, me: Me, user: str, on: Switch) -> None:
     if me.role != "admin" or here.members[user].role == "admin":
         raise HTTPException(403, "Only an admin changes roles, and not those of admins.")
     here.members[user].role = "mod" if on else "member"
-    here.announce()
 
 
 @api.put("/meeting")
@@ -123,7 +139,7 @@ def set_meeting(here: Here, me: Me, on: Switch) -> None:
         here.presence.clear_activity(me.id, "calendar")
 
 
-@api.put("/push")
+@api.put("/push", dependencies=ANNOUNCED)
 def set_push(here: Here, me: Me, on: Switch) -> None:
     """Turn pushes on or off. Friends see that the user can be reached, even while offline."""
     if on:
@@ -131,10 +147,9 @@ def set_push(here: Here, me: Me, on: Switch) -> None:
     else:
         here.presence.clear_activity(me.id, "push")
     me.has_push = on
-    here.announce()
 
 
-@api.post("/messages")
+@api.post("/messages", dependencies=ANNOUNCED)
 def post(
     here: Here, me: Me, text: Annotated[str, Body(embed=True, pattern=r"\S", max_length=500)]
 ) -> list[str]:
@@ -144,7 +159,6 @@ def post(
     here.messages.append({"id": uuid4(), "author": me.id, "text": text, "at": time.time() * 1000})
     for user in absent:
         here.push(user, f"{me.name}: {text}")
-    here.announce()
     return [here.members[user].name for user in absent]
 
 

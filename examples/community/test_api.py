@@ -53,6 +53,12 @@ def test_only_the_absent_get_a_push_and_a_meeting_is_no_presence(presence_server
     assert pushes == [("dave", "Alice: Chess?")]
 
 
+def test_a_change_succeeds_while_the_service_is_down(presence_server, http, caplog):
+    presence_server.kill_gateway(0)
+    assert http.put("name?as=bob", json={"name": "Rob"}).status_code == 200
+    assert "The pages were not told" in caplog.text
+
+
 def test_a_meeting_does_not_reveal_an_invisible_member(presence_server, http):
     with presence_server.connect("bob") as bob:
         bob.set_intent("invisible")

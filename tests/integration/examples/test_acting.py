@@ -84,7 +84,9 @@ class TypeScriptApp:
 
     def __init__(self, folder, stack):
         shutil.copytree(DESK / "lib", folder / "lib")
-        (folder / "route.ts").write_text(TYPESCRIPT[1].replace('"@/', '"./'))
+        route = TYPESCRIPT[1].replace('"@/', '"./').replace('"next/server"', '"./next"')
+        (folder / "route.ts").write_text(route)
+        (folder / "next.ts").write_text("export const after = setImmediate")
         (folder / "main.ts").write_text(_MAIN)
         (folder / "node_modules").mkdir()
         (folder / "node_modules/presence-actors").symlink_to(ROOT / "js")
@@ -294,6 +296,16 @@ def test_locks_that_are_given_back_do_not_use_up_her_triggers(app, monkeypatch):
         assert app.locks() == {"101": "alice"}
         app.give_back("101", "alice")
         assert app.locks() == {}
+
+
+@each_app("typescript")
+def test_the_route_answers_before_its_message_has_failed(capfd, server, route, app):
+    server.backend.when_gone("seat", user="alice")
+    server.fire("seat")
+    server.kill_gateway(0)  # The only one that the app knows.
+    ((headers, body, _),) = route.requests
+    assert app.handle(headers, body) == 200
+    assert "Unavailable" not in capfd.readouterr().err  # The kit is still trying.
 
 
 @each_app("python", "typescript")

@@ -1,3 +1,5 @@
+import { after } from "next/server"
+
 import { transaction } from "@/lib/desk"
 import { caller } from "@/lib/login"
 import { presence } from "@/lib/presence"
@@ -13,6 +15,6 @@ export async function POST(request: Request) {
     ticket.draft = draft
     return new Response()
   })
-  if (answer.ok) await presence.send("desk", "changed", {}).catch(console.warn)
+  if (answer.ok) after(() => presence.send("desk", "changed", {}).catch(console.warn))
   return answer
 }

@@ -1,3 +1,5 @@
+import { after } from "next/server"
+
 import { read } from "@/lib/desk"
 import { giveBack, lock } from "@/lib/locks"
 import { caller } from "@/lib/login"
@@ -16,6 +18,6 @@ async function changeLock(request: Request, change: typeof lock) {
   const ticket = read().tickets.find(({ id }) => id === wanted)
   if (!ticket) return new Response("There is no such ticket.", { status: 404 })
   await change(ticket.id, agent)
-  await presence.send("desk", "changed", {}).catch(console.warn)
+  after(() => presence.send("desk", "changed", {}).catch(console.warn))
   return new Response()
 }

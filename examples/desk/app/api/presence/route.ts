@@ -1,3 +1,5 @@
+import { after } from "next/server"
+
 import { unlock } from "@/lib/locks"
 import { presence } from "@/lib/presence"
 import { onStatus } from "@/lib/statuses"
@@ -8,6 +10,6 @@ export async function POST(request: Request) {
   if (event.namespace !== presence.namespace) return new Response() // another tenant's
   if (event.type === "presence.gone") unlock(event)
   else onStatus(event) // only if you mirror statuses
-  await presence.send("desk", "changed", {}) // open pages load the tickets again
+  after(() => presence.send("desk", "changed", {}).catch(console.warn)) // open pages load the tickets again
   return new Response()
 }

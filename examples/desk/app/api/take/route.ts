@@ -1,3 +1,5 @@
+import { after } from "next/server"
+
 import { assign, isAtWork, transaction } from "@/lib/desk"
 import { caller } from "@/lib/login"
 import { occupied, presence } from "@/lib/presence"
@@ -18,6 +20,6 @@ export async function POST(request: Request) {
     return new Response(ticket.id)
   })
   // The ticket is hers even if the other pages cannot be told. They load again when they reconnect.
-  if (answer.ok) await presence.send("desk", "changed", {}).catch(console.warn)
+  if (answer.ok) after(() => presence.send("desk", "changed", {}).catch(console.warn))
   return answer
 }
