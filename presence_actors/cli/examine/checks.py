@@ -36,7 +36,7 @@ from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.core.ids import NodeName, name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
-from presence_actors.core.views import GatewayView
+from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.tcp import is_loopback
@@ -109,7 +109,8 @@ def check_survey(survey: Survey, own: Environment) -> list[Check]:
             environments[survey.process_of(name)] = environment
             checks += _machine(inspection.description.host, environment)
             checks += _other_zones(survey.zone, inspection.description.host, environment)
-    checks += [*_layout(survey), *_connections(survey), *_versions(survey, environments, own)]
+    checks += [*_webhook(survey), *_layout(survey), *_connections(survey)]
+    checks += _versions(survey, environments, own)
     return _once_for_each_subject(checks)
 
 
@@ -128,6 +129,17 @@ def _once_for_each_subject(checks: Iterable[Check]) -> list[Check]:
         subject = check.text if check.level is Level.FAILURE else check.text.partition(" has ")[0]
         unique.setdefault((check.level, subject), check)
     return list(unique.values())
+
+
+def _webhook(survey: Survey) -> Iterator[Check]:
+    """Warn of a zone without a webhook, which an app would notice only at its first trigger."""
+    views = (one.view for one in survey.answers().values() if isinstance(one.view, WorkerView))
+    if any(replica.notices is None for view in views for replica in view.replicas):
+        text = (
+            f"zone {survey.zone} runs without a webhook, so it refuses triggers and posts no "
+            "status; if your app needs either, set --webhook and --webhook-key-file"
+        )
+        yield Check("cluster", Level.WARNING, text)
 
 
 def _layout(survey: Survey) -> Iterator[Check]:

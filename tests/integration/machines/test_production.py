@@ -183,6 +183,10 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         laptop.run(*section("1. Pack a release"))
         shutil.copy(laptop.clone / "build/release/presence.tar", server.machine.disk)
         server.run(*section("2. Install it"), *section("3. Configure it"))
+        address, toml = laptop.machine.address, "/etc/presence/presence.toml"
+        server.run(
+            f"sed -i '/^webhook /s|https://app.example|http://{address}:{WEBHOOK_PORT}|' {toml}"
+        )
         assert not {"pytest", "mypy"} & {*server.run("ls /opt/presence/*/.venv/bin").split()}
         (start,) = section("4. Start it")
         assert "warning" not in server.run(start)
@@ -191,18 +195,13 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         assert "wss://presence.example" in checked
         assert "alice is offline" in checked
 
-        # Back to 0.2.0, with webhooks. All clients have the laptop's address, as behind a proxy.
+        # Back to 0.2.0. All clients have the laptop's address, as behind a proxy.
         source_of("91bcf197", laptop.clone)
         laptop.run("source/deploy/pack")
         server.run("mv presence.tar new.tar")
         shutil.copy(laptop.clone / "source/build/release/presence.tar", server.machine.disk)
-        address, ready = laptop.machine.address, start.splitlines()[-1]
-        server.run(
-            "cd /etc/presence; cp -p jwt.key hook.key; openssl rand -hex 32 >hook.key",
-            f"sed -i 's|^proxy = .|&\"{address}/32\", |' presence.toml",
-            f"echo 'webhook = \"http://{address}:{WEBHOOK_PORT}/\"' >>presence.toml",
-            "echo 'webhook_key_file = \"hook.key\"' >>presence.toml",
-        )
+        ready = start.splitlines()[-1]
+        server.run(f"sed -i 's|^proxy = .|&\"{address}/32\", |' {toml}")
         assert "is 0.2.0-" in server.run(*section("Upgrade"), ready, "mv new.tar presence.tar")
 
         be_browsers(monkeypatch, server.machine.address, certificate)

@@ -16,7 +16,7 @@ from presence_actors.actors.directory import (
 )
 from presence_actors.actors.health.survey import Survey, survey_of
 from presence_actors.config import ClusterConfig
-from presence_actors.core.views import GatewayView, PeerLag, ReplicaView, WorkerView
+from presence_actors.core.views import GatewayView, NoticesView, PeerLag, ReplicaView, WorkerView
 from presence_actors.links.connection import LinkInfo
 
 WALL = 1_000_000
@@ -118,7 +118,9 @@ class Zone:
         described = Description(name, f"{name}/00", role, host, 100 + index, 1, None, None, None)
         if role == "worker":
             lags = [PeerLag(peer, None, True, 100) for peer in peers if "/w" in peer]
-            view = WorkerView(name, True, [ReplicaView(0, True, 0, 0, 1, 0, 0, [], lags, "", 0)])
+            notices = NoticesView(waiting=0, sent=0, failed=0, dead_total=0, dead=[])
+            replica = ReplicaView(0, True, 0, 0, 1, 0, 0, [], lags, "", 0, notices)
+            view = WorkerView(name, True, [replica])
         else:
             view = GatewayView(name, True, 0, 0, 0, 0, 0, [], [], 0, 0, 0, 0)
         clocks = peers if role == "worker" or not self.config.nodes else []

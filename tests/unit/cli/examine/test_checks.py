@@ -75,6 +75,13 @@ def test_a_process_reports_the_zones_in_its_data_folder(tmp_path) -> None:
     assert measure_environment({"data": str(tmp_path)}).folders["data"].zones == ["a", "eu"]
 
 
+def test_a_zone_without_a_webhook_gets_one_warning() -> None:
+    zone = Zone()
+    for name in ("a/w0", "a/w1"):
+        zone.change_replica(name, notices=None)
+    assert only_finding(zone).startswith("warning cluster zone a runs without a webhook")
+
+
 def test_a_trouble_is_a_failure() -> None:
     zone = Zone()
     zone.silence("a/w1", "a/g1", trouble=REFUSED)
