@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.cli.act.rendering import explanation_lines
+from presence_actors.config import parse_duration
 from presence_actors.core.commands import Choose, Forget, Kick, Revoke, WhenGone
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.limits import TRIGGER_AFTER_MS_MAX, TRIGGER_STUCK_MS
@@ -503,6 +504,19 @@ def test_a_limit_refuses_only_further_triggers_of_that_tenant(limit, monkeypatch
 
 
 # "Why was I thrown out?"
+
+
+@pytest.mark.parametrize(
+    ("after", "shown"),
+    [("3500ms", "3.5 s"), ("90s", "1 min 30 s"), ("36h", "1 d 12 h"), ("30d", "30 d")],
+)
+def test_an_explanation_shows_a_long_after_in_large_units(after, shown) -> None:
+    club = one_node()
+    club.grant()
+    explanation = club.explain("ann")
+    trigger = replace(explanation.triggers[0], after_ms=parse_duration("after", after))
+    text = "\n".join(explanation_lines(replace(explanation, triggers=[trigger])))
+    assert f"for {shown}; set" in text
 
 
 def test_an_explanation_has_her_rooms_her_triggers_and_what_they_wait_for() -> None:

@@ -259,6 +259,18 @@ def _state(entry: ExplainedEntry) -> str:
     }[entry.state]
 
 
+def _span(span_ms: int) -> str:
+    """Format a duration exactly, such as `3.5 s` or `1 d 12 h`."""
+    parts = []
+    for unit, unit_ms in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
+        count, span_ms = divmod(span_ms, unit_ms)
+        if count:
+            parts.append(f"{count} {unit}")
+    if span_ms or not parts:
+        parts.append(f"{span_ms / 1_000:g} s")
+    return " ".join(parts)
+
+
 def _triggers(explanation: Explanation) -> Iterator[str]:
     if not explanation.triggers:
         return
@@ -269,7 +281,7 @@ def _triggers(explanation: Explanation) -> Iterator[str]:
     )
     for one in explanation.triggers:
         where = "offline" if one.room is None else f"gone from {one.room}"
-        yield f"  {one.id}: {where} for {one.after_ms / 1_000:g} s; set {clock(one.set_at)}"
+        yield f"  {one.id}: {where} for {_span(one.after_ms)}; set {clock(one.set_at)}"
         facts = [f"waits for {describe_wait(one.waits_for)}"]
         if one.outcome is not None:
             facts = [f"{_OUTCOMES.get(one.outcome, one.outcome)} {clock(one.ended_at)}"]
