@@ -301,9 +301,9 @@ export class Backend {
   /**
    * End the trigger that has this id, user and room. Its webhook may be under way. Resolves with whether
    * one was armed. If not, it has fired, was cancelled before, or has other names. A server of release
-   * 0.4.0 does not say, and the result is then null.
+   * 0.4.0 does not say, and the result is then null. The type is `any`, since code for 0.4.0 takes it as `void`.
    */
-  cancelWhenGone(id: string, options: TriggerTarget): Promise<boolean | null>
+  cancelWhenGone(id: string, options: TriggerTarget): Promise<any>
   /** List the armed triggers that match all given names, and what each waits for, in no particular order. */
   triggers(options?: { user?: string; room?: string; id?: string }): Listing<Trigger>
 }

@@ -29,7 +29,9 @@ export const madeUp: StatusChange = { namespace: "n", user: "u", status: "away",
 export async function triggers(request: Request, perhaps: string | undefined) {
   await presence.permit("eve", { join: ["table-1"], keep: ["table-1"] })
   await presence.whenGone("seat", { user: "eve", room: "table-1", afterMs: 30_000 })
-  await presence.cancelWhenGone("game", { room: "table-1" })
+  if (await presence.cancelWhenGone("game", { room: "table-1" })) console.log("ended")
+  const cancel: () => Promise<void> = () => presence.cancelWhenGone("game", { room: "table-1" })
+  await cancel()
   // @ts-expect-error A trigger waits for something.
   await presence.whenGone("seat", { afterMs: 30_000 })
   // @ts-expect-error The user may be missing.

@@ -152,7 +152,7 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         "after": {
             **_SPAN,
             "description": "How long the absence must last: "
-            f"from 3500ms to {limits.TRIGGER_AFTER_MS_MAX}ms.",
+            f"from 3500ms to {limits.TRIGGER_AFTER_MS_MAX // 86_400_000}d.",
         },
     },
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
