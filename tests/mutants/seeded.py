@@ -1268,6 +1268,14 @@ MUTANTS: Final = (
         "wakes",
     ),
     Mutant(
+        "post a trigger while a peer is still sending its records",
+        _REPLICA,
+        " or self._gossip.awaits_records(now)",
+        "",
+        _SLOW_APP,
+        "thousands",
+    ),
+    Mutant(
         "count from a leave after which she has returned",
         _PROGRESS,
         "        if before is None:\n            watch.since = self",

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.core.commands import Forget, WhenGone
+from presence_actors.core.commands import Choose, Forget, WhenGone
 from presence_actors.core.effects import Notify, NotifyGone
-from presence_actors.core.vocabulary import Bye, Set
+from presence_actors.core.vocabulary import Bye, Intent, Set
+from presence_actors.lab.sim.promise.judge import Cut
 from tests.simulation.seats import AFTER_MS, ZONE, Club, S, one_node, table_of
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -107,3 +108,20 @@ def test_handlers_that_hang_for_statuses_and_for_other_tenants_delay_no_trigger(
     club.run(AFTER_MS + S)
     assert sum(isinstance(one, Notify) for one in club.attempts) == AT_ONCE
     assert [one.notify.trigger for one in club.posts] == ["theirs"] * 5 * AT_ONCE + ["ours"] * 6
+
+
+@pytest.mark.long
+def test_a_cancellation_behind_thousands_of_records_arrives_before_the_heal_posts() -> None:
+    """The links are slow, so the records take longer than the doubt."""
+    club = Club("ab", machines=1, shards=1)
+    club.call(command := WhenGone("seat", "ann", table_of("ann"), AFTER_MS))
+    club.run(S)
+    club.part(ZONE[:1], 15 * S)
+    for batch in range(12):
+        for index in range(900):
+            club.act("b/g0", Choose(f"user-{batch}-{index}", Intent(status="dnd")))
+        club.run(S)
+    club.call(replace(command, cancels=True), "b/g0")
+    slow = Cut(ZONE[:1], ["b/w0"], club.elapsed_ms)
+    club.lag(slow, 200, one_way=False, ramp_ms=1)
+    club.holds(30 * S)

@@ -3,7 +3,7 @@
 When all replicas of a shard have stopped, their files are merged. If one is lost, its replica may
 have outlived the others, and have seen a user return. The progress of triggers in the older files
 would then fire them early. So each file counts the replicas that were running at its end, and the
-newest file's count must be met (Skeen, 1985).
+newest file's count must be met.
 """
 
 from __future__ import annotations

@@ -284,7 +284,7 @@ class ReplicaMachine:
         if (result := receiver.merge(transfer, sender, delta)) is None:
             return
         if delta.map == DURABLE:
-            peer.has_more_records = delta.more
+            peer.has_more_records_at = self._context.now.instant if delta.more else None
         # The only peer needs no round for its own rows.
         self._writer.publish(delta.map, result, gossips=len(self._gossip) > 1)
         if delta.urgent:

@@ -59,8 +59,8 @@ class Peer:
         #: Whether its last promise came late, and whether either direction of the link is late.
         self.is_late = self.is_slow = False
         self.ready = False
-        #: Whether the last delta of records that we have merged was not the last of its transfer.
-        self.has_more_records = False
+        #: When we have merged its last delta of records, if that was not the last of its transfer.
+        self.has_more_records_at: Instant | None = None
         #: The zones to which the peer is the bridge of its own zone.
         self.bridges: tuple[ZoneId, ...] = ()
         #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
@@ -391,9 +391,10 @@ class Gossip:
         return all(peer.has_sent_records for _, peer in self._local)
 
     def awaits_records(self, now: Now) -> bool:
-        """Return whether a peer that we hear is in the middle of sending us its records."""
-        peers = self._peers.values()
-        return any(peer.has_more_records and not self._is_silent(peer, now) for peer in peers)
+        """Return whether a peer is in the middle of sending us its records, and has not paused."""
+        oldest = now.instant - self._knobs.unreachable_after_ms
+        parts = (peer.has_more_records_at for peer in self._peers.values())
+        return any(at is not None and at > oldest for at in parts)
 
     def all_lack_records(self) -> bool:
         """Return whether no replica of our zone has found the shard in a file."""
