@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 HOUR = 3_600 * S
 #: Longer than the wait after a restart, so that a count that began anew would show.
 LONG_MS = 130 * S
+RETURNS_MS = 75 * S
 #: What a replica allows for wrong clocks when it takes a count over, and a moment to post.
 LATE_MS = 7 * S
 
@@ -71,7 +72,7 @@ def test_a_count_that_ends_during_a_restart_waits_only_for_its_returns() -> None
     visit(club, 0)
     club.run(20 * S)
     club.restart(ZONE[:1])
-    fires(club, club.elapsed_ms + 75 * S)
+    fires(club, club.elapsed_ms + RETURNS_MS)
 
 
 def test_a_trigger_of_a_user_who_never_comes_counts_from_its_call() -> None:
@@ -85,7 +86,7 @@ def test_a_trigger_of_a_user_who_never_comes_counts_from_its_call() -> None:
     fires(club, set_ms + LONG_MS, reason=None)
 
 
-def test_a_player_who_vanishes_in_a_restart_was_there_until_it() -> None:
+def test_a_player_who_vanishes_in_a_restart_leaves_when_she_has_had_her_chance() -> None:
     club = one_node()
     club.grant(after_ms=LONG_MS)
     visit(club, 0)
@@ -96,7 +97,7 @@ def test_a_player_who_vanishes_in_a_restart_was_there_until_it() -> None:
         tab.vanish()
     lost_ms, lost_at = club.elapsed_ms, club.now.wall
     club.restart(ZONE[:1])
-    posts = fires(club, lost_ms + LONG_MS, reason="gateway_lost")
+    posts = fires(club, lost_ms + RETURNS_MS + LONG_MS, reason="gateway_lost")
     assert all(0 <= lost_at - one.notify.left_at < 3 * S for one in posts)
 
 
@@ -254,6 +255,25 @@ def test_an_older_file_beside_the_last_one_costs_nothing() -> None:
     club.run(8 * S)
     start_anew(club)
     fires(club, left_ms + LONG_MS)
+
+
+@pytest.mark.long
+def test_a_machine_that_returns_with_an_old_file_delays_a_count_only_by_one_wait() -> None:
+    """It was cut off when she left, so its file has her there until it lost power."""
+    club = Club()
+    club.grant(after_ms=2 * LONG_MS)
+    tabs = club.sit(1)
+    club.run(3 * S)
+    club.part(ZONE[2:], 15 * S)
+    club.stand_up(tabs)
+    left_ms = club.elapsed_ms
+    club.run(10 * S)
+    club.power_off(ZONE[2])
+    club.run(LONG_MS)
+    club.power_on(ZONE[2])
+    club.holds(left_ms + 2 * LONG_MS - club.elapsed_ms)
+    club.run(10 * S + RETURNS_MS + LATE_MS)
+    assert len(club.posts) == len(PLAYERS)
 
 
 def test_it_counts_anew_after_a_restore() -> None:

@@ -24,6 +24,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -69,6 +70,7 @@ _RECORDS_STEP: Final = 200
 #: A stored time may be this many `drift_ms_max` too early: by the clocks of its writer and of its
 #: reader, and by a jump that was too small to be moved along.
 _DRIFTS: Final = 3
+_LOST: Final = LeaveReason.GATEWAY_LOST
 
 
 @dataclass(slots=True)
@@ -130,9 +132,9 @@ class Progress:
         self.watches: dict[str, dict[str, _Watch]] = {}
         #: The watches to look at.
         self._changed: OrderedDict[Target, _Watch] = OrderedDict()
-        #: The watches whose entry has vanished without a tombstone, as in a restart. She will most
-        #: likely be back, so their absence is written only once nothing is in doubt.
-        self._presumed: dict[Target, _Watch] = {}
+        #: The watches whose entry has vanished without a tombstone, as in a restart. She counts as
+        #: there until she has had her chance to return, as if only her gateway had been lost.
+        self._awaited: dict[Target, _Watch] = {}
         self._unwritten: dict[Key, Row] = {}
         #: The keys of records of progress that may have no trigger left.
         self._loose: list[Key] = []
@@ -242,7 +244,7 @@ class Progress:
                 del self.watches[topic]
                 self._absences.forget(topic)
             self._changed.pop(watch.target, None)
-            self._presumed.pop(watch.target, None)
+            self._awaited.pop(watch.target, None)
             self._unwritten.pop(watch.key, None)
             self._loose.append(watch.key)
         if self.listener is not None:
@@ -263,7 +265,8 @@ class Progress:
     @property
     def has_work(self) -> bool:
         """Whether the next tick is due at once."""
-        return bool(self._changed or self._loose) or not self._unread.is_done
+        may_give_up = self._awaited and self._is_certain()
+        return bool(self._changed or self._loose or may_give_up) or not self._unread.is_done
 
     @property
     def is_idle(self) -> bool:
@@ -280,9 +283,9 @@ class Progress:
                 self._follow(row.key, is_stored=True)
         for _ in range(min(_STEP, len(self._changed))):
             self._look(self._changed.popitem(last=False)[1])
-        if self._presumed and self._is_certain():
-            for _ in range(min(_STEP, len(self._presumed))):
-                self._write(self._presumed.popitem()[1])
+        if self._awaited and self._is_certain():
+            for watch in [*islice(self._awaited.values(), _STEP)]:
+                self._look(watch)
 
     def take_records(self) -> list[Row]:
         """Remove and return the records of progress that are waiting to be written."""
@@ -360,14 +363,18 @@ class Progress:
         says_there = record is not None and stored is None
         before, since, is_new = watch.absence, watch.since, watch.floor is not None
         seen = self._absences.look(watch.target, wall, was_there=says_there)
-        if isinstance(seen, Leave):
-            self._note_gone(watch, self._latest_absence(watch, seen, record))
-            if watch.absence != stored and watch.target not in self._presumed:
+        absence = self._latest_absence(watch, seen, record) if isinstance(seen, Leave) else None
+        watch.entry = None
+        self._awaited.pop(watch.target, None)
+        if absence is not None:
+            self._note_gone(watch, absence)
+            if absence != stored:
                 self._write(watch)
+        elif isinstance(seen, Leave):
+            watch.absence, self._awaited[watch.target] = None, watch
         else:
             # In her own topic, other rows than her entry's can hide her.
             watch.entry, watch.absence = None if is_of_status(watch.target) else seen.key, None
-            self._presumed.pop(watch.target, None)
             if not says_there:
                 self._write(watch, there_at=stamp_wall(seen.stamp))
         watch.floor, watch.changed_at = None, 0
@@ -375,8 +382,11 @@ class Progress:
         if is_new or is_new_event or watch.since != since:
             self._tell([*watch.triggers], is_new_event=is_new_event)
 
-    def _latest_absence(self, watch: _Watch, leave: Leave, record: Row | None) -> Absence:
-        """Return the latest absence that a watch, its record and the rows know of."""
+    def _latest_absence(self, watch: _Watch, leave: Leave, record: Row | None) -> Absence | None:
+        """Return the latest absence that a watch, its record and the rows know of.
+
+        Return None if her entry has vanished, and she may yet return.
+        """
         wall, absence = self._context.now.wall, watch.absence
         floor = 0 if watch.floor is None else min(max(watch.floor, self._floor), wall)
         if record is None:
@@ -384,30 +394,42 @@ class Progress:
         elif made_by(record) < floor:
             absence = Absence(WallMs(floor))
         elif (stored := absence_in(record)) is not None:
-            self._presumed.pop(watch.target, None)
             absence = max(stored, absence or stored, key=lambda one: (one.since, one.ended_at))
         elif not self._has_left_since(watch, leave, made_by(record)):
-            self._presumed[watch.target] = watch
-            if leave.ended_at >= made_by(record):
-                return Absence(wall, wall, leave.reason, leave.left_at)
-            return Absence(wall, wall, LeaveReason.GATEWAY_LOST, last_contact_in(record))
+            return self._given_up(watch, leave, record)
         if absence is not None and absence.ended_at >= leave.ended_at:
             return absence
         if absence is not None and absence.since >= leave.ended_at:
             return Absence(absence.since, *leave, absence.jumped_ms)
         return Absence(max(leave.ended_at, min(self._floor, wall)), *leave)
 
+    def _given_up(self, watch: _Watch, leave: Leave, record: Row) -> Absence | None:
+        """Return the absence of a user whose entry has vanished, once she has had her chance."""
+        wall, heard_at = self._context.now.wall, last_contact_in(record)
+        if watch.absence is not None and heard_at is not None:
+            # The file of a machine that returns after days. We have been here for her meanwhile.
+            since = WallMs(heard_at + self._context.knobs.lost_grace_ms)
+            if since <= wall:
+                return Absence(max(since, watch.absence.since), since, _LOST, heard_at)
+        if not self._is_certain():
+            return None
+        if leave.ended_at >= made_by(record):
+            return Absence(wall, wall, leave.reason, leave.left_at)
+        return Absence(wall, wall, _LOST, heard_at)
+
     def _has_left_since(self, watch: _Watch, leave: Leave, there_at: WallMs) -> bool:
         """Return whether we know of a leave that has ended the stay of which a record tells.
 
-        For a new watch, `leave` may be only her last contact before a crash.
+        Unless we have seen her entry, `leave` may be only her last contact before a crash.
         """
+        if watch.floor is not None or watch.target in self._awaited:
+            return False
         ended_at = max(leave.ended_at, watch.absence.ended_at if watch.absence else 0)
-        return watch.floor is None and ended_at >= there_at - self._context.knobs.drift_ms_max
+        return ended_at >= there_at - self._context.knobs.drift_ms_max
 
     def _note_gone(self, watch: _Watch, absence: Absence) -> None:
         """Set the absence of a watch. Its count never moves back."""
-        before, watch.absence, watch.entry = watch.absence, absence, None
+        before, watch.absence = watch.absence, absence
         if before is None:
             watch.since = self._instant_of(absence.since)
         elif absence.since > before.since:
