@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import Row
 from crdt.hlc import pack_stamp
@@ -305,6 +306,23 @@ def test_an_unsynced_replica_leaves_the_intent_unknown() -> None:
     stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     stage.ticks()
     assert not sent_row(stage).status & UNSURE
+
+
+def test_a_session_that_resumes_as_invisible_hides_before_her_records_can_say_so() -> None:
+    """She has chosen that at another gateway, while this one kept her session."""
+    stage = Stage()
+    alice = stage.connects()
+    stage.says(alice, Hello(session=S1))
+    stage.says(alice, Set(topic="room:lobby"))
+    stage.ticks()
+    stage.loses(alice)
+    stage.hears(stage.replica.says(reach=replace(ALL_REACHABLE, ready=False)))
+    stage.says(stage.connects(), Hello(session=S1, resume=3, intent=Intent(status="invisible")))
+    stage.ticks()
+    assert (entry_intent(sent_row(stage).status), sent_row(stage, LOBBY).live) == (
+        "invisible",
+        False,
+    )
 
 
 def test_the_first_row_of_an_invisible_user_is_invisible() -> None:
