@@ -438,7 +438,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     relayed: dict[ShardId, tuple[_Number, _Number, list[Row]]] = {}
     #: The version of the layout that the worker follows.
     layout: _Number = 0
-    #: How old the worker's news of a gateway may be that it has not reported as silent.
+    #: How old the worker's news of another gateway may be that it has not reported as silent.
     lag_ms: _Number = 0
     #: The remainder of the longest `Beat.awaits_ms` of any gateway.
     awaits_ms: _Number = 0

@@ -323,6 +323,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341, 930275, 930300)
+SICK += (2000116, 2000144, 2000158)
 
 
 @pytest.mark.slow

@@ -137,8 +137,10 @@ class ReplicaMachine:
 
         #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
         self.awaits_handover = has_disk
-        #: `GatewayLiveness.lag_ms` at the last idle round. Up to one beat, any contact counts.
+        #: The age of the oldest news of a gateway at the last idle round. Up to one beat, any
+        #: contact counts. Beyond that, the two oldest that matter are listed.
         self.lag_ms = 0
+        self._lags: list[tuple[int, NodeId]] = []
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
@@ -504,8 +506,10 @@ class ReplicaMachine:
         for attachment in self._attached:
             self._liveness.note_attached(attachment, now, is_synced=self._context.is_ready)
         self.lag_ms = age_ms = self._liveness.age_ms(now)
+        self._lags = []
         if age_ms > self._context.knobs.gateway_beat_ms:
-            self.lag_ms = self._liveness.lag_ms(now, self._store.has_entries)
+            self._lags = self._liveness.lags(now, self._store.has_entries)
+            self.lag_ms = self._lags[0][0] if self._lags else 0
         if not self._stall_guard.is_active(now.instant):
             self._attached.expire(now)
             if self._writer.deferred_ends or not self._reachability.is_calm(age_ms):
@@ -611,6 +615,11 @@ class ReplicaMachine:
     def online(self, question: SliceQuestion, now: Now) -> Slice:
         """Return a slice of the users that have a session."""
         return scan(self._store, self._context.reach, question, now.wall)
+
+    def _lag_ms_for(self, gateway: NodeId) -> int:
+        """Return `lag_ms` without a gateway itself, which counts its own link's lag already."""
+        others = (age_ms for age_ms, other in self._lags if other != gateway)
+        return next(others, 0) if self._lags else self.lag_ms
 
     def _occupants(self, question: RoomQuestion) -> RoomSlice:
         """Return a slice of the entries in rooms."""

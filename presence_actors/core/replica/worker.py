@@ -662,7 +662,7 @@ class WorkerMachine:
                 if shard in self._replicas
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
-            lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
+            lag_ms=max((one._lag_ms_for(gateway) for one in self._replicas.values()), default=0),  # noqa: SLF001
             awaits_ms=self._returns.refusals_ms(now),
             timing=self._clocks.timing_for(name_of(gateway)),
             is_removed=beat is not None and not self._attendance.vouch(gateway, now.instant),

@@ -14,6 +14,7 @@ beats say that it has a lease again.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -195,14 +196,16 @@ class GatewayLiveness:
         """Return the age of the oldest contact."""
         return now.instant - min([one.at for one in self._contacts.values()] or [now.instant])
 
-    def lag_ms(self, now: Now, has_entries: Callable[[NodeId], bool]) -> int:
-        """Return the age of the oldest contact that matters, and is not yet in `silent`."""
-        oldest: int = now.instant
-        for gateway, contact in self._contacts.items():
-            is_older = contact.at < oldest and gateway not in self.silent
-            if is_older and (not self.is_dead(gateway) or has_entries(gateway)):
-                oldest = contact.at
-        return now.instant - oldest
+    def lags(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[tuple[int, NodeId]]:
+        """Return the two oldest contacts that matter and are not yet in `silent`, by their ages."""
+        ages = (
+            (now.instant - contact.at, gateway)
+            for gateway, contact in self._contacts.items()
+            if contact.at < now.instant
+            and gateway not in self.silent
+            and (not self.is_dead(gateway) or has_entries(gateway))
+        )
+        return heapq.nlargest(2, ages)
 
     def news(self, now: Now) -> News:
         """Return what is known of the gateways that can have clients. A beat lasts to the next."""
