@@ -195,7 +195,7 @@ groups:
           description: >-
             The receiver is down or refuses them, so the backend does not learn who has left.
             `presence status` has its answer; a 401 usually means another key. This ends with the
-            next attempt that succeeds, which can be 5 minutes away.
+            next attempt that succeeds, which can be 375 s away.
           runbook: docs/http-api.md#webhooks
 
   # Problems that show only from outside, or only over time.

@@ -405,8 +405,9 @@ def _warnings(result: Result) -> Iterator[str]:
         yield (
             f"Doubt grows with the number of nodes, and a cluster of this plan has {nodes:,}. "
             "While any one is silent, no offline is certain. By arithmetic, if each stalls for 4 s "
-            "once an hour, an offline is certain for 93% of the time with 30 nodes, 63% with 90 "
-            "and 9% with 300. See docs/operating.md#doubt-grows-with-size"
+            "once an hour, watchers see an offline as certain for 93% of the time with 30 nodes, "
+            "63% with 90 and 9% with 300. Such a stall delays webhooks and triggers by only 2 to "
+            "3 s. See docs/operating.md#doubt-grows-with-size"
         )
 
 
