@@ -35,8 +35,16 @@ class Side:
 
     def news_for(self, seen: VersionVector) -> bytes:
         """Return the encoded delta that a peer with the version vector `seen` is missing."""
-        rows, _, _ = self.map.missing(seen, after=0, limit=100)
+        # No `limit`: the peer takes over the whole vector, so it would never ask for rows left out.
+        rows, _, _ = self.map.missing(seen)
         return Delta(seen, self.map.vector, rows, self.clock.last).encode()
+
+    def receive(self, news: bytes) -> int:
+        """Merge a peer's encoded delta, and return the number of rows that it has changed."""
+        delta = Delta.decode(news)
+        # Otherwise the next write here would lose to an earlier one from a clock that is ahead.
+        self.clock.observe(delta.clock, self.wall_ms)
+        return len(self.map.apply(delta, wall_ms=self.wall_ms))
 
     def __str__(self) -> str:
         return ", ".join(f"{row.key[1]}={row.value.decode()}" for row in self.map.live_rows())
@@ -50,10 +58,8 @@ right.write("carol", b"here too")
 print(f"apart:    left has {left}; right has {right}")
 print(f"vectors:  {left.map.vector.compare(right.map.vector).name.lower()}")
 for_left, for_right = right.news_for(left.map.vector), left.news_for(right.map.vector)
-for delta in (for_left, for_left):
-    print(
-        f"to left:  {len(left.map.apply(Delta.decode(delta), wall_ms=left.wall_ms))} rows changed"
-    )
-right.map.apply(Delta.decode(for_right), wall_ms=right.wall_ms)
+for news in (for_left, for_left):
+    print(f"to left:  {left.receive(news)} rows changed")
+right.receive(for_right)
 print(f"together: left has {left}")
 print(f"equal:    {left.map.digest() == right.map.digest()}")
