@@ -39,9 +39,7 @@ def placed(found: list[Worker], replicas: int) -> dict[int, list[NodeName]]:
 def test_a_topic_stays_where_it_is_for_ever() -> None:
     """Running clusters depend on these values. Another hash would misplace every topic."""
     topics = [Topic(f"default/room:{number}") for number in range(8)]
-    assert [shard_of(topic, shards=16) for topic in topics] == [
-        shard_of(topic, shards=16) for topic in topics
-    ]
+    assert [shard_of(topic, shards=16) for topic in topics] == [9, 6, 15, 5, 0, 0, 15, 11]
     assert shard_of(Topic("default/room:lobby"), shards=16) == 8
 
 
