@@ -223,17 +223,8 @@ rivals: $(STAMP) examples/rivals/node_modules  ## put ours and real rivals under
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
 	$(BIN)/presence bench --alternate $(ARGS)
 
-bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, and measure its extremes (ARGS="--quick --json FILE")
-	$(BIN)/python -m benchmarks.bench_gateway $(ARGS)
-
 bench-limits: $(STAMP)  ## load a server to each limit, and flood it beside another tenant (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_limits $(ARGS)
-
-bench-start: $(STAMP)  ## compare the time and memory that presence serve and presence up need to start (ARGS="--quick")
-	$(BIN)/python -m benchmarks.bench_start $(ARGS)
-
-bench-hooks: $(STAMP) node-packages  ## load 2,000 rows in Chromium, with a React hook each and with one for all (ARGS="--quick")
-	$(BIN)/python -m benchmarks.bench_hooks $(ARGS)
 
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)
@@ -249,12 +240,6 @@ bench-triggers: $(STAMP)  ## measure what 50,000 triggers cost while armed, and 
 
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
-
-bench-pulse: $(STAMP)  ## count the frames that the pulse saves, and measure it on 7 real nodes (ARGS="--quick")
-	$(BIN)/python -m benchmarks.bench_pulse $(ARGS)
-
-bench-zones: $(STAMP)  ## count the traffic between zones, and the cost of a directory of 300 nodes
-	$(BIN)/python -m benchmarks.bench_zones $(ARGS)
 
 dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/
 	rm -rf dist

@@ -47,7 +47,7 @@ def online(context: RunContext) -> Iterator[Figure]:
         }
         for name, load in loads.items():
             context.step(name)
-            crowd("beat", answered=True)
+            crowd("beat")
             crowd.start("ask", seconds=_SECONDS, rate=_RATE)
             spans_s = [] if load is None else _repeat(load, users)
             yield from _figures(name, f"{users:,} users", spans_s, crowd.finish().latencies_ms)
@@ -99,7 +99,7 @@ def rooms(context: RunContext) -> Iterator[Figure]:
         ):
             context.step(name)
             for crowd in crowds:
-                crowd("beat", answered=True)
+                crowd("beat")
             for crowd in crowds:
                 crowd.start("ask", seconds=_SECONDS, rate=_RATE / 2)
             spans_s = _repeat(load, expected)

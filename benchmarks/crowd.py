@@ -7,22 +7,20 @@ itself. These validate only as much as their counts require.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import random
 import re
 import struct
 import time
 from array import array
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
 from presence_actors.core.ids import SessionId
-from presence_actors.core.vocabulary import Bye, ClientMessage, Hello, Patch, Ping, Set, Sub
+from presence_actors.core.vocabulary import Bye, ClientMessage, Hello, Ping, Set
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
@@ -34,8 +32,8 @@ _MASKED, _MEDIUM, _LARGE = 0x80, 126, 127
 #: server still does the same work.
 _KEY: Final = bytes(4)
 _RETRY_AFTER: Final = re.compile(rb"(?i)\r\nretry-after: *([0-9.]+)")
-#: The time at which a change or a ping was due, on the monotonic clock.
-_STAMP: Final = re.compile(rb'"a?t":([0-9]{2,})')
+#: The time at which a ping was due, on the monotonic clock.
+_STAMP: Final = re.compile(rb'"t":([0-9]{2,})')
 _CONNECT_S: Final = 120.0
 _FRAMES_S: Final = 30.0
 #: Each client beats in one of the steps of this interval.
@@ -134,26 +132,15 @@ class Socket(asyncio.Protocol):
 class Done:
     """What the clients have seen during a command."""
 
-    seconds: float = 0.0
-    #: The crowd's share of a core. If it is close to 1, the crowd is the bottleneck.
-    cpu_share: float = 0.0
     frames: int = 0
-    frame_bytes: int = 0
-    #: How many of the frames were room diffs.
-    diffs: int = 0
-    failed_attempts: int = 0
-    #: {close code: number of connections}
-    codes: Counter[int] = field(default_factory=Counter)
-    #: From when each change or ping was due until it, or its reply, arrived.
+    #: From when each ping was due until its reply arrived.
     latencies_ms: array[float] = field(default_factory=lambda: array("d"))
 
 
 @dataclass
 class _Client:
     port: int
-    #: None if the client sends no `hello`.
-    user: str | None
-    requests: list[ClientMessage]
+    user: str
     session: SessionId | None = None
     attempts: int = 0
     socket: Socket = field(init=False)
@@ -180,61 +167,38 @@ class Crowd:
 
         self._beating = asyncio.create_task(beat_for_ever())
 
-    async def open(
-        self,
-        *,
-        port: int,
-        count: int,
-        hello: bool = True,
-        topic: str = "",
-        joins: bool = True,
-        at_once: int = 400,
-        prefix: str = "user",
-    ) -> Done:
-        """Connect more clients. Wait until each is welcomed, and has a snapshot of `topic`."""
-        requests: list[ClientMessage] = [Sub(topics=[topic])] if topic else []
-        if topic and joins:
-            requests.insert(0, Set(id=1, topic=topic, meta={"mood": "measured", "at": 0}))
+    async def open(self, *, port: int, count: int, at_once: int, prefix: str = "user") -> None:
+        """Connect more clients, and wait until each is welcomed."""
         numbers = range(len(self._clients), len(self._clients) + count)
-        new = [_Client(port, f"{prefix}-{one}" if hello else None, requests) for one in numbers]
+        new = [_Client(port, f"{prefix}-{one}") for one in numbers]
         self._clients += new
-        return await self._connect(new, at_once=at_once, jitter_s=1.0)
+        waiting = iter(new)
+
+        async def connect_in_turn() -> None:
+            for client in waiting:
+                while not await self._attempt(client):
+                    pause_s = client.socket.retry_after_s or random.random()
+                    await asyncio.sleep(pause_s)
+
+        async with asyncio.timeout(_CONNECT_S):
+            await asyncio.gather(*(connect_in_turn() for _ in new[:at_once]))
 
     async def enter(self, *, rooms: int, hall: str) -> None:
         """Let each client join one of the rooms `ticket-N`, and the hall, without watching them."""
-        with self._counting():
-            for index, client in enumerate(self._clients):
-                ticket = Set(topic=f"room:ticket-{index % rooms}")
-                client.socket.send(frames_of(ticket, Set(id=1, topic=f"room:{hall}")))
-                if index % 100 == 0:
-                    await self.gather(frames=index)
-            await self.gather(frames=len(self._clients))
+        self._done = Done()
+        for index, client in enumerate(self._clients):
+            ticket = Set(topic=f"room:ticket-{index % rooms}")
+            client.socket.send(frames_of(ticket, Set(id=1, topic=f"room:{hall}")))
+            if index % 100 == 0:
+                await self.gather(frames=index)
+        await self.gather(frames=len(self._clients))
 
-    async def cut(self) -> None:
-        """Drop all connections without a close frame."""
-        for client in self._clients:
-            client.socket.transport.abort()
-
-    async def sign_off(self, *, count: int) -> list[str | None]:
+    async def sign_off(self, *, count: int) -> list[str]:
         """Say goodbye for the oldest clients, and return their users."""
         leaving, self._clients = self._clients[:count], self._clients[count:]
         for client in leaving:
             client.socket.send(frames_of(Bye()))
         return [client.user for client in leaving]
-
-    async def reconnect(self) -> Done:
-        """Resume all sessions at once."""
-        return await self._connect(self._clients, at_once=len(self._clients), jitter_s=0.0)
-
-    async def stop_reading(self, *, index: int) -> None:
-        """Stop reading from the socket of one client."""
-        self._clients[index].socket.transport.pause_reading()
-
-    async def listen(self, *, seconds: float) -> Done:
-        """Only receive."""
-        with self._counting():
-            await asyncio.sleep(seconds)
-        return self._done
 
     async def gather(self, *, frames: int) -> Done:
         """Wait until `frames` frames have arrived since the start of the previous command."""
@@ -245,70 +209,36 @@ class Crowd:
             await asyncio.sleep(0.001)
         return self._done
 
-    async def change(self, *, topic: str, frames: int, authors: int = 1, filler: int = 0) -> Done:
-        """Send a change from the first `authors` clients at once, and wait for `frames` frames."""
-        meta: dict[str, object] = {"at": time.monotonic_ns()}
-        if filler:
-            meta["filler"] = "x" * filler
-        with self._counting():
-            for client in self._clients[:authors]:
-                client.socket.send(frames_of(Patch(topic=topic, meta=meta)))
-            return await self.gather(frames=frames)
-
-    async def beat(self, *, answered: bool) -> None:
-        """Send one heartbeat per client. If `answered`, request and await the replies."""
-        ping = frames_of(Ping(t=1) if answered else Ping(quiet=True))
-        with self._counting():
-            for index, client in enumerate(self._clients):
-                client.socket.send(ping)
-                if index % 256 == 0:
-                    await asyncio.sleep(0)
-            await self.gather(frames=answered * len(self._clients))
+    async def beat(self) -> None:
+        """Send one heartbeat per client, and await the replies."""
+        ping = frames_of(Ping(t=1))
+        self._done = Done()
+        for index, client in enumerate(self._clients):
+            client.socket.send(ping)
+            if index % 256 == 0:
+                await asyncio.sleep(0)
+        await self.gather(frames=len(self._clients))
 
     async def ask(self, *, seconds: float, rate: float) -> Done:
         """Send pings round-robin at `rate` per second, and await the replies."""
         start, count = time.monotonic_ns(), round(seconds * rate)
-        with self._counting():
-            for number in range(count):
-                due = start + round(number * 1e9 / rate)
-                await asyncio.sleep((due - time.monotonic_ns()) / 1e9)
-                self._clients[number % len(self._clients)].socket.send(frames_of(Ping(t=due)))
-            return await self.gather(frames=count)
-
-    @contextlib.contextmanager
-    def _counting(self) -> Iterator[None]:
-        self._done = done = Done()
-        started, cpu = time.monotonic(), time.process_time()
-        yield
-        done.seconds = time.monotonic() - started
-        done.cpu_share = (time.process_time() - cpu) / done.seconds
-
-    async def _connect(self, clients: list[_Client], *, at_once: int, jitter_s: float) -> Done:
-        waiting = iter(clients)
-
-        async def connect_in_turn() -> None:
-            for client in waiting:
-                while not await self._attempt(client):
-                    self._done.failed_attempts += 1
-                    await asyncio.sleep(client.socket.retry_after_s or random.random() * jitter_s)
-
-        with self._counting():
-            async with asyncio.timeout(_CONNECT_S):
-                await asyncio.gather(*(connect_in_turn() for _ in clients[:at_once]))
-        return self._done
+        self._done = Done()
+        for number in range(count):
+            due = start + round(number * 1e9 / rate)
+            await asyncio.sleep((due - time.monotonic_ns()) / 1e9)
+            self._clients[number % len(self._clients)].socket.send(frames_of(Ping(t=due)))
+        return await self.gather(frames=count)
 
     async def _attempt(self, client: _Client) -> bool:
-        """Connect once, and return whether the client got what it asked for."""
+        """Connect once, and return whether the client was welcomed."""
         ready: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        awaited = b'{"type":"snap"' if client.requests else b'{"type":"welcome"'
 
         def on_frame(payload: bytes) -> None:
             self._take(client, payload)
-            if not ready.done() and payload.startswith(awaited):
+            if not ready.done() and payload.startswith(b'{"type":"welcome"'):
                 ready.set_result(True)
 
-        def on_lost(code: int) -> None:
-            self._done.codes[code] += 1
+        def on_lost(_code: int) -> None:
             if not ready.done():
                 ready.set_result(False)
 
@@ -317,20 +247,15 @@ class Crowd:
             await client.socket.open(client.port)
         except OSError:
             return False
-        if client.user is None:
-            return True
         hello = Hello(token=f"dev:{client.user}", session=client.session, resume=client.attempts)
         client.attempts += 1
-        client.socket.send(frames_of(hello, *client.requests))
+        client.socket.send(frames_of(hello))
         return await ready
 
     def _take(self, client: _Client, payload: bytes) -> None:
         done = self._done
         done.frames += 1
-        done.frame_bytes += len(payload)
-        is_diff = payload.startswith(b'{"type":"diff"')
-        if is_diff or payload.startswith(b'{"type":"pong"'):
-            done.diffs += is_diff
+        if payload.startswith(b'{"type":"pong"'):
             now = time.monotonic_ns()
             done.latencies_ms.extend((now - int(due)) / 1e6 for due in _STAMP.findall(payload))
         elif payload.startswith(b'{"type":"welcome"'):

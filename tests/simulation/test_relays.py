@@ -8,7 +8,6 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from benchmarks.bench_zones import Crossings, new_directory, repair, steady, zones_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Dial, WorkerEffect
 from presence_actors.core.ids import NodeName, ShardId, zone_of
@@ -19,6 +18,13 @@ from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import long_cases
 from tests.simulation.steering import statuses
+from tests.simulation.zone_traffic import (
+    Crossings,
+    bytes_of_a_new_directory,
+    repair,
+    steady,
+    zones_of,
+)
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -53,7 +59,7 @@ def test_a_repair_sends_each_row_once(zones: int, skew_ms: int) -> None:
 
 
 def test_a_new_directory_costs_a_single_zone_no_bytes() -> None:
-    assert new_directory(1, nodes=8, shards=8)["own"][1] == 0
+    assert bytes_of_a_new_directory(nodes=8, shards=8) == 0
 
 
 @pytest.mark.parametrize("fault", ["cut", "deaf", "slow", *long_cases("one way")])

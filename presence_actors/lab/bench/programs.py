@@ -46,13 +46,13 @@ def require_program(name: str) -> str:
     return path
 
 
-def build_c(name: str, build_dir: Path, *, sources: Path = SOURCES) -> list[str]:
-    """Compile `NAME.c`, or all of the folder `NAME`. Return its command, or raise `Skipped`."""
+def build_c(name: str, build_dir: Path) -> list[str]:
+    """Compile the C files of the folder `NAME`. Return its command, or raise `Skipped`."""
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         raise Skipped("no C compiler is installed")
     program = str(build_dir / name)
-    files = sorted((sources / name).glob("*.c")) or [sources / f"{name}.c"]
+    files = sorted((SOURCES / name).glob("*.c"))
     _run([compiler, "-O2", "-o", program, *map(str, files)], build_dir, _BUILD_S)
     return [program]
 
@@ -62,14 +62,13 @@ def build_node(
     build_dir: Path,
     *,
     sources: Path = SOURCES,
-    packages: Path = SOURCES,
     timeout_s: float = _BUILD_S,
 ) -> list[str]:
-    """Install `NAME.cjs` and the locked `packages`. Return its command, or raise `Skipped`."""
+    """Install `NAME.cjs` and its locked packages. Return its command, or raise `Skipped`."""
     node, npm = require_program("node"), require_program("npm")
     for file in (
-        packages / "package.json",
-        packages / "package-lock.json",
+        sources / "package.json",
+        sources / "package-lock.json",
         sources / f"{name}.cjs",
     ):
         shutil.copyfile(file, build_dir / file.name)

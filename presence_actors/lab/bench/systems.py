@@ -312,9 +312,7 @@ def _running_socket_io(setup: Setup) -> AbstractContextManager[Running]:
         raise Skipped(
             f"Redis {redis_version} has no sharded Pub/Sub; install {_REDIS_MAJOR_MIN} or newer"
         )
-    server = build_node(
-        "socket_io", folder, sources=_SOCKET_IO_PROJECT, packages=_SOCKET_IO_PROJECT
-    )
+    server = build_node("socket_io", folder, sources=_SOCKET_IO_PROJECT)
     interval = str(round(setup.heartbeat_s * 1_000))
     return _running_with_redis(server, [interval], folder, "socket.io", "@socket.io/redis-adapter")
 

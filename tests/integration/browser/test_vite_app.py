@@ -42,7 +42,7 @@ async def test_renewed_tokens_and_a_restart_of_the_backend_go_unnoticed(browser_
         await bob.send_json({"type": "hello", "token": app.server.token("bob")})
         await bob.send_json({"type": "set", "topic": "team"})
         await bob.send_json({"type": "sub", "topics": ["team"], "users": ["alice"]})
-        await page.open(f"{app.url}/index.html?page=Team")
+        await page.open(f"{app.url}/index.html")
         await page.until("the lists", "window.root?.textContent === 'alice,bob; bob is online'")
         first_permit_expired = asyncio.create_task(asyncio.sleep(PERMIT_S + 1))
         await page.look(f"{RECORD}; busy.click()")

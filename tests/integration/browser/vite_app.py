@@ -20,7 +20,6 @@ from presence_actors.signing.tokens import mint, mint_permit
 
 KEY = b"thirty-two bytes that guard none"
 _ROOT = Path(__file__).parents[3]
-_USERS = ["bob", *(f"u{index}" for index in range(2_000))]
 
 
 def build(folder: Path) -> Path:
@@ -75,7 +74,7 @@ async def _delayed(port: int | None, one_way_s: float) -> AsyncIterator[str]:
 class ViteApp:
     """Alice's app with its backend and a gateway. Her token opens nothing without a permit."""
 
-    def __init__(self, built: Path, *, round_trip_ms: int, permit_ms: int = 600_000) -> None:
+    def __init__(self, built: Path, *, round_trip_ms: int, permit_ms: int) -> None:
         self._built = built
         self._one_way_s = round_trip_ms / 2_000
         self._permit_ms = permit_ms
@@ -115,5 +114,5 @@ class ViteApp:
 
     async def _permit(self, _request: web.Request) -> web.Response:
         self.permits += 1
-        permit = mint_permit("alice", key=KEY, ttl_ms=self._permit_ms, join=["team"], users=_USERS)
+        permit = mint_permit("alice", key=KEY, ttl_ms=self._permit_ms, join=["team"], users=["bob"])
         return web.Response(text=permit)

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from benchmarks.bench_pulse import simulate
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName, ShardId, user_topic
 from presence_actors.core.messages import (
@@ -23,6 +22,7 @@ from presence_actors.core.shared.placement import dealt, layout_of, placed_on, s
 from presence_actors.core.vocabulary import Bye, Patch, Set, Sub
 from presence_actors.lab.capacity.model import Size, Workload, count_work, replica_skew
 from presence_actors.lab.sim.cluster.world import World
+from tests.unit.lab.capacity.pulse_traffic import simulate
 
 ROOMS = Workload(users=100_000, rooms=5, room_size=20, changes_per_s=0.01)
 SIZE = Size(nodes=10, shards=64, replicas=2)
@@ -153,9 +153,9 @@ def test_a_pulse_has_as_many_frames_and_messages_as_in_the_simulator(pulse_ms):
     work = count_work(workload, size, knobs=Knobs(pulse_ms=pulse_ms))
     # The model has the promises of idle replicas in the cost of a replica.
     frames, promises = work["frame"] + work["pulse_frame"], work["promise"]
-    assert frames <= 6 * counted["frames of the machines"] <= frames + promises
+    assert frames <= counted.frames <= frames + promises
     messages = work["link_message"] + work["pulse_message"] + promises
-    assert messages == pytest.approx(6 * counted["messages"], rel=0.1)
+    assert messages == pytest.approx(counted.messages, rel=0.1)
 
 
 def test_each_zone_stores_and_merges_everything_but_serves_only_its_part():
