@@ -1,7 +1,7 @@
 """Runs the edge's tests with both socket libraries and both event loops.
 
-`make test` uses what actors use by default: picows on uvloop. The gate adds the other variants
-where they matter, and the long run has the rest.
+`make test` uses what actors use by default: picows on uvloop. The gate adds the other variants of
+the tests of conformance, and the long run's stage `variants` has the rest.
 """
 
 import asyncio
@@ -16,23 +16,19 @@ from presence_actors.core.shared.rate_limits import RateLimiter
 from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 _HERE = Path(__file__).parent
-#: These use plain HTTP, which aiohttp serves whichever library serves the WebSockets.
-_ONLY_HTTP = ("commands", "event_streams", "longpoll", "openapi", "pages", "rest", "webhooks")
-#: These depend on how the event loop reads, buffers and closes.
-_ON_BOTH_LOOPS = ("conformance", "connections", "upgrades")
+#: These test the library and the loop themselves, so their variants repeat nothing.
+_IN_THE_GATE = ("test_conformance.py::", "::test_the_configured_socket_library_is_used[")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark each variant but the default one as slow where it matters, and as long elsewhere."""
+    """Give each variant but the default one its tier."""
     for item in items:
         if item.path.parent != _HERE or not hasattr(item, "callspec"):
             continue
-        subject = item.path.stem.removeprefix("test_")
-        if item.callspec.params.get("sockets") is SocketLibrary.AIOHTTP:
-            item.add_marker("long" if subject in _ONLY_HTTP else "slow")
-        if item.callspec.params.get("play") == "asyncio":
-            item.add_marker("slow" if subject in _ON_BOTH_LOOPS else "long")
+        params = item.callspec.params
+        if params.get("sockets") is SocketLibrary.AIOHTTP or params.get("play") == "asyncio":
+            item.add_marker("slow" if any(one in item.nodeid for one in _IN_THE_GATE) else "long")
 
 
 @pytest.fixture(params=list(SocketLibrary))

@@ -17,6 +17,7 @@ from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import encode_client
 from tests.integration.edge.readers import connect, hear, small_socket
 from tests.integration.quick_zone import QuickZone
+from tests.long_runs import variants
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
@@ -26,7 +27,7 @@ _BEHIND = 20
 _LIMITS = EdgeLimits(lag_bytes_max=1 << 30, unsent_bytes_max=1 << 30)
 
 
-@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@pytest.mark.parametrize("loop", variants("uvloop", "asyncio"))
 def test_all_readers_get_all_changes_in_order_despite_a_stalled_reader(
     loop: str,
 ) -> None:

@@ -1,4 +1,4 @@
-"""Runs the link scenarios on both asyncio and uvloop."""
+"""Runs the link scenarios on uvloop, and in the long run's stage `variants` on asyncio too."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ import uvloop
 from tests.integration.links.nodes import Play, Scenario
 
 
-@pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.slow), "uvloop"])
+@pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.long), "uvloop"])
 def play(request: pytest.FixtureRequest) -> Play:
     """Return a function that runs a scenario on one of the two event loops."""
 
