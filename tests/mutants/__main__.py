@@ -1,6 +1,7 @@
 """`make mutants`: inserts each bug of `seeded.py` into a copy of the project and runs its tests.
 
-The exit status is 1 if a mutant survives, or cannot be inserted because the source has changed.
+A mutant is caught if a test fails with it, and then passes without it. The exit status is 1 if a
+mutant is not caught, or cannot be inserted because the source has changed.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _CHANGING = shutil.ignore_patterns("node_modules", "*.pyc.*")
 #: The exit status of pytest for failed tests. Other nonzero values mean that it could not run them.
 _FAILED = 1
 #: Each mutant starts a pytest, so it loads no plugin and formats no source that it does not need.
-_OPTIONS = ("-qx", "--tb=short", "-pno:cacheprovider", "-pno:xdist", "-pno:pytest_cov")
+_OPTIONS = ("-qx", "--tb=short", "-pno:xdist", "-pno:pytest_cov")
 _JOBS = 2
 
 
@@ -50,34 +51,43 @@ def _write(file: Path, text: str) -> None:
     Path(cache_from_source(file)).unlink(missing_ok=True)
 
 
+def _run_tests(mutant: Mutant, copy: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    only = ["-k", mutant.only] if mutant.only else []
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", *_OPTIONS, *options, mutant.tests, *only],
+        cwd=copy,
+        # SOAK=0 leaves out the fresh seeds, which might catch a mutant in one commit only.
+        env={**os.environ, "HYPOTHESIS_PROFILE": "mutants", "SOAK": "0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
 def _run_mutant(mutant: Mutant, copy: Path) -> tuple[bool, str]:
     """Return whether the bug is caught, and either the failing test or the reason why not."""
     file = copy / mutant.file
     text = file.read_text("utf-8")
     if text.count(mutant.old) != 1:
         return False, f"not inserted: its text must occur exactly once in {mutant.file}"
-    only = ["-k", mutant.only] if mutant.only else []
     _write(file, text.replace(mutant.old, mutant.new))
     try:
-        ran = subprocess.run(
-            [sys.executable, "-m", "pytest", *_OPTIONS, mutant.tests, *only],
-            cwd=copy,
-            # SOAK=0 leaves out the fresh seeds, which might catch a mutant in one commit only.
-            env={**os.environ, "HYPOTHESIS_PROFILE": "mutants", "SOAK": "0"},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        # Otherwise `--last-failed` would also select what an earlier mutant has left in the cache.
+        ran = _run_tests(mutant, copy, "--cache-clear")
     finally:
         _write(file, text)
     found = re.search(r"^FAILED \S+::([\w\[\]-]+)", ran.stdout, re.MULTILINE)
     if stale := re.search(r"^E +(NameError|AttributeError: '(?!None)).*", ran.stdout, re.MULTILINE):
         return False, f"uses a name that the source lacks: {stale[0]}"
-    if ran.returncode == _FAILED and found:
-        return True, found[1]
     if ran.returncode == 0:
         return False, f"survived {mutant.tests}"
-    return False, f"pytest exited with {ran.returncode}: {ran.stdout[-200:]}"
+    if ran.returncode != _FAILED or not found:
+        return False, f"no test failed; pytest exited with {ran.returncode}: {ran.stdout[-200:]}"
+    again = _run_tests(mutant, copy, "--last-failed")
+    # A skipped test has the exit status 0 too.
+    if again.returncode != 0 or not re.search(r"^1 passed", again.stdout, re.MULTILINE):
+        return False, f"{found[1]} does not pass without the mutant"
+    return True, found[1]
 
 
 def main() -> int:
