@@ -24,7 +24,7 @@ from tests.long_runs import long_cases
 from tests.simulation.seats import Club, S
 from tests.simulation.steering import ROOM, status_frames
 
-pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+pytestmark = pytest.mark.simulation
 
 SHARDS = range(4)
 #: A closed tab is reported this soon in a calm.
@@ -113,6 +113,7 @@ def is_certain(client, users: list[str] = ABSENT) -> bool:
 # --- a broken link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["broken", "late", *long_cases("one way")])
 def test_a_broken_link_causes_no_mark_and_delays_no_leave(kind: str) -> None:
     site = Site()
@@ -129,6 +130,7 @@ def test_a_broken_link_causes_no_mark_and_delays_no_leave(kind: str) -> None:
     assert site.detours == before
 
 
+@pytest.mark.slow
 def test_a_message_goes_round_once_also_while_the_link_breaks_and_heals() -> None:
     site = Site()
     owners = placed_on(shard_of(f"default/{ROOM}", shards=4), site.directory("a").layout)
@@ -148,6 +150,7 @@ def test_a_message_goes_round_once_also_while_the_link_breaks_and_heals() -> Non
     assert {*heard} >= {*range(45, 140)}
 
 
+@pytest.mark.slow
 def test_frames_find_the_one_machine_that_reaches_both_ends() -> None:
     site = Site(machines=5)
     watchers = [site.watch(1), site.watch(2)]
@@ -189,6 +192,7 @@ def test_a_gateway_without_a_link_to_the_head_counts_the_votes_of_restarted_work
 # --- a sick machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["crashes", *long_cases("stalls", "loses packets")])
 def test_a_sick_machine_loses_its_lease_until_it_is_steady(kind: str) -> None:
     site = Site()
@@ -202,6 +206,7 @@ def test_a_sick_machine_loses_its_lease_until_it_is_steady(kind: str) -> None:
     assert site.run_until(lambda: site.gateway(2).ready, 20 * S + 65 * S)
 
 
+@pytest.mark.slow
 def test_one_burst_of_stalls_sends_nobody_away() -> None:
     site = Site()
     site.watch(2)
@@ -210,6 +215,7 @@ def test_one_burst_of_stalls_sends_nobody_away() -> None:
     assert (site.gateway(2).unready, site.sent_away) == ("unsteady", set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["is lost", *long_cases("is as sick")])
 def test_a_sick_machine_serves_unless_most_are_well(other: str) -> None:
     site = Site()
@@ -247,6 +253,7 @@ def test_a_closed_shard_leaves_the_users_of_the_others_certain() -> None:
     assert site.reports(site.tabs(0, others))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ["native", *long_cases("http")])
 def test_a_shard_that_has_lost_its_sessions_marks_only_its_own_users(reader: str) -> None:
     site = Site(machines=5)
@@ -261,6 +268,7 @@ def test_a_shard_that_has_lost_its_sessions_marks_only_its_own_users(reader: str
     ]
 
 
+@pytest.mark.slow
 def test_a_mark_that_stays_against_blinking_delays_no_timeout() -> None:
     site = Site("ab", machines=2)
     alice, tabs = site.watch(0), site.tabs(0)
@@ -304,6 +312,7 @@ def test_a_gateway_that_wakes_beside_a_stalled_replica_doubts_it_at_once(phase_m
     assert not any(alice.machine.status(one).certain for one in remote)
 
 
+@pytest.mark.slow
 def test_a_machine_that_returns_causes_no_second_doubt() -> None:
     site = Site(machines=4)
     alice, _ = site.watch(0), site.tabs(1)

@@ -26,7 +26,7 @@ from tests.simulation.test_lost_machines import webhooks
 from tests.simulation.test_promise import USERS, looks, sign_in, watcher
 from tests.simulation.test_sick_machine import MACHINES, machines
 
-pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+pytestmark = pytest.mark.simulation
 
 ROOM = ROOMS[0]
 LONG = pytest.mark.long
@@ -187,6 +187,7 @@ def play(loss: str, hindrance: str, *, ahead_s: int = 0, clock: int = 0, **shape
 
 
 # The gate has each loss and each hindrance once.
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "hindrance"),
     [
@@ -199,6 +200,7 @@ def test_only_a_user_who_has_gone_is_certainly_offline(loss, hindrance) -> None:
     play(loss, hindrance)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "hindrance", "ahead_s", "clock"),
     [("shard", "none", -300, 0), *(pytest.param(*one, marks=LONG) for one in CLOCKS)],
@@ -218,6 +220,7 @@ def test_it_does_not_matter_which_machines_are_lost(
     play(loss, hindrance, nodes=nodes, shard=shard, holder=holder, is_watched=is_watched)
 
 
+@pytest.mark.slow
 def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_the_others() -> None:
     case = Case()
     world, early = case.world, case.owners[1]
@@ -230,6 +233,7 @@ def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_th
     assert not any(case.gone_for.values())
 
 
+@pytest.mark.slow
 def test_a_gateway_that_has_just_started_calls_no_list_complete_while_clients_are_awaited() -> None:
     """It has no verdict of its own yet, so that has to come with the replicas' answers."""
     case = Case()
@@ -274,6 +278,7 @@ def test_one_sick_gateway_beside_healthy_ones_delays_only_its_own_sessions(sickn
     case.run_until_all_know(by_s=by_s)
 
 
+@pytest.mark.slow
 def test_the_sessions_of_a_starved_gateway_wait_although_the_others_are_well() -> None:
     case = Case()
     for at_ms in range(0, 60_000, 1_500):
@@ -285,6 +290,7 @@ def test_the_sessions_of_a_starved_gateway_wait_although_the_others_are_well() -
     case.run_until_all_know(by_s=125)
 
 
+@pytest.mark.slow
 def test_a_calm_restart_of_the_zone_is_over_after_78_seconds() -> None:
     case = Case()
     case.lose("zone")
@@ -293,6 +299,7 @@ def test_a_calm_restart_of_the_zone_is_over_after_78_seconds() -> None:
     assert case.second > 78
 
 
+@pytest.mark.slow
 def test_a_lost_machine_is_over_after_24_seconds() -> None:
     world = machines(3)
     alice = watcher(world)
@@ -302,6 +309,7 @@ def test_a_lost_machine_is_over_after_24_seconds() -> None:
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 19_000)
 
 
+@pytest.mark.slow
 def test_a_new_cluster_waits_for_nobody_even_if_a_node_restarts_at_once() -> None:
     world = machines()
     for client in sign_in(world, [2], ["ann", "bob"]):
@@ -325,6 +333,7 @@ def test_workers_that_restart_without_a_gateway_have_lost_nobody() -> None:
 # --- a cluster that does not know of its earlier run
 
 
+@pytest.mark.slow
 def test_one_client_from_before_makes_all_gateways_and_webhooks_wait() -> None:
     world = World(ClusterConfig(nodes=2, shards=4, webhook="http://127.0.0.1:1/"), disks=True)
     world.run(5_000)

@@ -66,8 +66,7 @@ def cut_off(world: World, *prefixes: str) -> None:
 # --- while anything is silent, every offline has a mark
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("zones", ["a", "ab"])
+@pytest.mark.parametrize("zones", ["a", pytest.param("ab", marks=pytest.mark.slow)])
 def test_a_user_who_signs_in_behind_a_cut_is_offline_with_a_mark(zones: str) -> None:
     """The application gets an event when the mark comes, and when it goes."""
     world = cluster(2, zones=zones)

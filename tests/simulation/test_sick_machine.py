@@ -24,7 +24,7 @@ from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
 
-pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+pytestmark = pytest.mark.simulation
 
 MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
@@ -52,6 +52,7 @@ def lose_shard(world: World, topic: str) -> list[int]:
     return [index for index in range(world.config.nodes) if f"a/w{index}" not in lost]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [True, *long_cases(False)], ids=["nodes", "apart"])
 @pytest.mark.parametrize("lagging", ["a/w3 sends", "a/w1 receives"])
 def test_late_is_silent(lagging: str, nodes: bool) -> None:
@@ -72,6 +73,7 @@ def test_late_is_silent(lagging: str, nodes: bool) -> None:
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 15_000)
 
 
+@pytest.mark.slow
 def test_zones_gossip_around_a_lagging_bridge() -> None:
     world = machines(zones="ab")
     sign_in(world, [1])
@@ -109,6 +111,7 @@ def test_gateways_leave_a_lagging_worker_whenever_its_slot_is(pulse_ms: int) -> 
     assert used == {*MACHINES[:3]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disks", [True, *long_cases(False)])
 @pytest.mark.parametrize("gap_ms", [0, 1_500, *long_cases(2_500, 8_000)])
 def test_users_who_waited_for_a_shard_are_not_offline_at_a_new_gateway(gap_ms, disks) -> None:
@@ -127,6 +130,7 @@ def test_users_who_waited_for_a_shard_are_not_offline_at_a_new_gateway(gap_ms, d
     assert looks(alice) == {Look.PRESENT}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disks", [True, *long_cases(False)])
 def test_a_node_that_slept_through_the_tombstones_brings_nobody_back(disks: bool) -> None:
     world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=disks)
@@ -156,6 +160,7 @@ def test_a_node_that_slept_through_its_lease_and_the_tombstones_brings_nobody_ba
     assert not world.run_until(lambda: looks(alice) - {Look.ABSENT, Look.MAYBE_ABSENT}, 30_000)
 
 
+@pytest.mark.slow
 def test_a_node_that_slept_through_the_tombstones_gives_a_restarted_peer_no_old_entries() -> None:
     world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=True)
     world.run(2_000)
@@ -173,6 +178,7 @@ def test_a_node_that_slept_through_the_tombstones_gives_a_restarted_peer_no_old_
     assert (joins(alice), unready(world)) == ([], [None] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disks", [True, False])
 def test_a_zone_that_sleeps_as_a_whole_keeps_its_records(disks: bool) -> None:
     world = World(ClusterConfig(nodes=2, shards=2, knobs=HORIZON_KNOBS), seed=1, disks=disks)
@@ -187,6 +193,7 @@ def test_a_zone_that_sleeps_as_a_whole_keeps_its_records(disks: bool) -> None:
     assert {one.status for one in watcher(world).machine.statuses.values()} == {"dnd"}
 
 
+@pytest.mark.slow
 def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
     world = machines()
     sign_in(world, [3], USERS[1:])
@@ -197,6 +204,7 @@ def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
     assert (alice.told[told:], unready(world)) == ([], [None] * 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [-5_000, 3_600_000, *long_cases(5_000, -3_600_000)])
 def test_one_wrong_clock_causes_no_mark_even_if_its_node_restarts(ahead_ms: int) -> None:
     world = cluster()
@@ -211,6 +219,7 @@ def test_one_wrong_clock_causes_no_mark_even_if_its_node_restarts(ahead_ms: int)
     assert alice.machine.view(ROOM).quality == "complete"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["stall", "crash"])
 def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault: str) -> None:
     world = cluster()
@@ -227,6 +236,7 @@ def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault:
     assert (looks(alice), unready(world)) == ({Look.ABSENT}, [None] * 4)
 
 
+@pytest.mark.slow
 def test_a_node_that_moves_to_a_healthy_machine_leaves_its_failures_behind() -> None:
     world = machines()
     for _ in range(3):
@@ -239,6 +249,7 @@ def test_a_node_that_moves_to_a_healthy_machine_leaves_its_failures_behind() -> 
     assert unready(world) == [None] * 4
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balancer() -> None:
     world = machines()
     for _ in range(3):
@@ -253,6 +264,7 @@ def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balan
     assert not attendance.is_unsteady(gateway, world.instant)
 
 
+@pytest.mark.slow
 def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:
     world = cluster()
     for _ in range(4):
@@ -261,6 +273,7 @@ def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:
     assert unready(world) == [None] * 4
 
 
+@pytest.mark.slow
 def test_a_query_that_waited_out_a_stall_gets_no_old_answer() -> None:
     world = cluster()
     (client,), _ = sign_in(world, [3], USERS[:1]), watcher(world)
@@ -273,6 +286,7 @@ def test_a_query_that_waited_out_a_stall_gets_no_old_answer() -> None:
     assert [one.users[0].status for one in world.answers.values()] == ["offline"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stall_ms", [45_000, *long_cases(90_000)])
 def test_heartbeats_that_waited_out_a_stall_prolong_no_vanished_device(stall_ms: int) -> None:
     world = cluster(2)
@@ -287,6 +301,7 @@ def test_heartbeats_that_waited_out_a_stall_prolong_no_vanished_device(stall_ms:
     assert looks(alice) == {Look.ABSENT}
 
 
+@pytest.mark.slow
 def test_a_resumed_session_survives_its_gateways_move_to_an_empty_replica() -> None:
     """An overloaded survivor takes the unsure entries, but answers too late."""
     world = World(ClusterConfig(shards=1), seed=1)
@@ -305,6 +320,7 @@ def test_a_resumed_session_survives_its_gateways_move_to_an_empty_replica() -> N
     assert "offline" not in [one.status for one in status_frames(alice, USERS[0])]
 
 
+@pytest.mark.slow
 def test_a_first_hello_that_was_abandoned_leaves_no_session() -> None:
     world = cluster()
     alice = watcher(world)
@@ -317,6 +333,7 @@ def test_a_first_hello_that_was_abandoned_leaves_no_session() -> None:
     assert looks(alice) == {Look.ABSENT}
 
 
+@pytest.mark.slow
 def test_a_session_that_resumes_at_a_healthy_gateway_is_reachable_in_its_room() -> None:
     world = cluster()
     (client,), alice = sign_in(world, [3, 2], USERS[:1]), watcher(world)
@@ -331,6 +348,7 @@ def test_a_session_that_resumes_at_a_healthy_gateway_is_reachable_in_its_room() 
 # --- ready means useful
 
 
+@pytest.mark.slow
 def test_a_lost_shard_keeps_gateways_ready_and_a_new_one_borrows_its_revocations() -> None:
     world = World(ClusterConfig(nodes=5, shards=8), seed=1, check_every=500)
     world.run(2_000)
@@ -350,6 +368,7 @@ def test_a_lost_shard_keeps_gateways_ready_and_a_new_one_borrows_its_revocations
         assert (refusal and refusal.code) == (None if token == "good" else "unauthorized")
 
 
+@pytest.mark.slow
 def test_a_watcher_without_its_own_shard_gets_goodbyes_but_those_of_who_blocked_it() -> None:
     world = World(ClusterConfig(nodes=5, shards=8), seed=1, check_every=500)
     world.run(2_000)
