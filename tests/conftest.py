@@ -12,7 +12,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any, NoReturn
@@ -87,6 +87,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if (files := config.getoption("cpu_times", None)) is not None:
         config.pluginmanager.register(CpuTimes(files))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collect_file() -> Generator[None, list[pytest.Collector], list[pytest.Collector]]:
+    """Look for no doctests below this folder. That would take a third of each collection."""
+    return [one for one in (yield) if type(one).__name__ != "DoctestModule"]
 
 
 @pytest.hookimpl(tryfirst=True)

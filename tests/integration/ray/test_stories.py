@@ -47,13 +47,12 @@ _ALONE_BY_FORM: Final = {
     "nodes": [*(name for name in _ALONE if name != "a_gateway_is_killed"), *NODE_STORIES],
     "apart": _ALONE,
 }
-#: {(form, the first scenario of a case): its marks}. All other cases are long.
-_MARKS: Final = {
-    ("nodes", "people_meet"): (),
-    ("nodes", "a_worker_is_killed_by_signal"): (),
-    ("nodes", "a_restarted_worker_says_unknown"): (),
-    ("nodes", "two_sides_of_a_cut"): (),
-    ("nodes", "a_node_is_killed"): pytest.mark.slow,
+#: The form and the first scenario of each quick case. All other cases are long.
+_QUICK: Final = {
+    ("nodes", "people_meet"),
+    ("nodes", "a_worker_is_killed_by_signal"),
+    ("nodes", "a_restarted_worker_says_unknown"),
+    ("nodes", "two_sides_of_a_cut"),
 }
 
 
@@ -99,7 +98,7 @@ def _run(cluster: Cluster, names: list[str]) -> None:
             form,
             names,
             id=f"{form}-{'-'.join(names)}",
-            marks=_MARKS.get((form, names[0]), pytest.mark.long),
+            marks=() if (form, names[0]) in _QUICK else pytest.mark.long,
         )
         for form, alone in _ALONE_BY_FORM.items()
         for names in [list(_SIDE_BY_SIDE), *([name] for name in alone)]
@@ -112,7 +111,6 @@ def test_the_story_holds(scenario_cluster: Cluster, names: list[str]) -> None:
 
 
 @pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
-@pytest.mark.slow
 def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
     scenario_cluster: Cluster,
 ) -> None:
@@ -135,7 +133,6 @@ def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
 _on_a_running_ray = pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     scenario_cluster: Cluster, tmp_path: Path
@@ -145,7 +142,6 @@ def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     assert "AuthenticationError" in exposure.connect_without_token(home=tmp_path)
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -> None:
     """There is no dashboard. An agent that speaks HTTP asks for the token."""
@@ -154,7 +150,6 @@ def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -
     assert set(statuses) <= {None, 401, 403}
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     scenario_cluster: Cluster,
@@ -165,7 +160,6 @@ def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     assert exposure.places_with(exposure.token_file.read_bytes()) == []
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: Cluster) -> None:
     settings = scenario_cluster.settings()
@@ -178,7 +172,6 @@ def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: C
     assert Exposure(scenario_cluster).places_with(*spellings) == []
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     async def scenario() -> None:
@@ -193,7 +186,6 @@ def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 @_on_a_running_ray
 def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
     scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)
