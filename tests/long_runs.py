@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-__all__ = ["fresh_seeds", "long_cases", "parts_of", "repeats", "seeds", "variants"]
+__all__ = ["examples_of_a_machine", "fresh_seeds", "long_cases", "repeats", "seeds", "variants"]
 
 #: Above nearly all seeds that tests name. `.ci/long` has the same number.
 _FRESH_MIN: Final = 1_000_000
@@ -44,7 +44,12 @@ def seeds(first: int, *further: int, fresh: int = 0) -> list[object]:
     return variants(first, *further, *fresh_seeds(fresh))
 
 
-def parts_of(examples: int) -> list[int]:
-    """Split a number of examples into parts that fit in memory, and return their sizes."""
+def examples_of_a_machine(usual: int, *, long: int) -> list[int]:
+    """Return the examples for a state machine of Hypothesis, in parts that fit in memory.
+
+    The long run's stage `properties` has `long` of them, and all other runs have `usual`.
+    """
+    is_long = os.environ.get("HYPOTHESIS_PROFILE") == "long"
+    examples = max(repeats(long), usual) if is_long else usual
     parts = -(-examples // _PART_MAX)
     return [examples // parts] * parts

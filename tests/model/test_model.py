@@ -6,12 +6,13 @@ from dataclasses import fields, replace
 
 import pytest
 
-from tests.long_runs import fresh_seeds, variants
+from tests.long_runs import fresh_seeds
 from tests.model.explore import Exploration, Scope, explore, play, take, wander
 from tests.model.histories import HISTORIES, LACKING, RESTORED, UNREFUTED
 from tests.model.parts import Rules, Spans
 
-pytestmark = pytest.mark.slow
+# No change of the product can affect the model, which imports nothing from it.
+pytestmark = pytest.mark.long
 
 ALL_RULES = Rules()
 RULES = [rule.name for rule in fields(Rules) if rule.name not in ("by_sender", "end_replaced")]
@@ -77,7 +78,7 @@ def test_no_history_fails_if_rows_without_a_component_count_from_their_stamps() 
     assert found.complete
 
 
-@pytest.mark.parametrize("drift", variants(1, 0))
+@pytest.mark.parametrize("drift", [1, 0])
 def test_no_random_history_fails(drift: int) -> None:
     """Covers stalls, twins, late and aborted transfers, crashes, one-way links and clock skew."""
     found = wander(replace(LARGE, drift=drift), ALL_RULES, seed=drift, histories=150)
@@ -85,7 +86,6 @@ def test_no_random_history_fails(drift: int) -> None:
     assert found.violations == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", fresh_seeds(2))
 def test_no_random_history_fails_with_a_fresh_seed(seed: int) -> None:
     found = wander(replace(LARGE, drift=seed % 2), ASSUMED, seed=seed, histories=300)

@@ -44,7 +44,7 @@ from crdt import (
     pack_stamp,
 )
 from crdt.table.row_table import TICK_MS
-from tests.long_runs import parts_of
+from tests.long_runs import examples_of_a_machine
 from tests.naive_map import NaiveMap
 from tests.strategies import delta_of, epochs, holders, statuses, values
 from tests.strategies import origins as some_origins
@@ -454,7 +454,7 @@ class MapsInStep(RuleBasedStateMachine):
                 assert presences.get(key) == self.naive.rows.get(key)
 
 
-@pytest.mark.parametrize("examples", parts_of(max(settings().max_examples // 2, 60)))
+@pytest.mark.parametrize("examples", examples_of_a_machine(20, long=60))
 def test_any_run_of_the_machine_keeps_the_three_maps_equal(examples: int) -> None:
     """The plain, packed and naive maps agree after every step."""
     run_state_machine_as_test(

@@ -42,7 +42,7 @@ from crdt import (
     VersionVector,
     pack_epoch,
 )
-from tests.long_runs import parts_of
+from tests.long_runs import examples_of_a_machine
 from tests.strategies import KEYS, epochs, holders, statuses, values
 
 pytestmark = pytest.mark.slow
@@ -430,7 +430,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
 
 
 # Use more examples than the default, since short runs cover little. `make soak` raises it.
-@pytest.mark.parametrize("examples", parts_of(max(settings().max_examples, 200)))
+@pytest.mark.parametrize("examples", examples_of_a_machine(50, long=200))
 def test_any_run_of_the_machine_keeps_the_invariants(examples: int) -> None:
     """Replicas write, gossip and restart in any order.
 

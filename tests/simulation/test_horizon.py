@@ -64,7 +64,7 @@ def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("parts_of", [2, 5_000])
+@pytest.mark.parametrize("parts_of", variants(2, 5_000))
 @pytest.mark.parametrize("times", [0.9, 1.1, *long_cases(10.0)])
 def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
     times: float, parts_of: int, monkeypatch: pytest.MonkeyPatch

@@ -43,6 +43,7 @@ from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault
+from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
     ROOM,
@@ -269,7 +270,7 @@ _DOUBLED: Final = (Beat, BeatAck, Segment, GossipDelta, GossipPromise, GossipAck
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "kind", [*_DOUBLED, None], ids=lambda kind: getattr(kind, "__name__", "all")
+    "kind", variants(None, *_DOUBLED), ids=lambda kind: getattr(kind, "__name__", "all")
 )
 def test_duplicated_messages_have_no_further_effect(kind: type[PeerMessage] | None) -> None:
     """An immediate or late duplicate ends no entry twice and crashes no process.

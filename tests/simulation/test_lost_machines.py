@@ -12,7 +12,7 @@ from presence_actors.core.commands import Hide
 from presence_actors.core.events import NoticeAnswered, QueryReceived
 from presence_actors.core.vocabulary import Bye, Intent
 from presence_actors.lab.sim.promise.judge import Cut, Look
-from tests.long_runs import long_cases
+from tests.long_runs import long_cases, variants
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
 from tests.simulation.test_sick_machine import MACHINES, machines, unready
@@ -56,7 +56,7 @@ LOSSES = {
 
 @pytest.mark.parametrize("lost", [0, *long_cases(2)])
 @pytest.mark.parametrize("nodes", [True, *long_cases(False)], ids=["nodes", "apart"])
-@pytest.mark.parametrize("fault", LOSSES)
+@pytest.mark.parametrize("fault", ["power", "cut", *long_cases("stall", "late")])
 def test_an_app_can_act_soon_after_the_loss_of_any_machine(fault, lost, nodes) -> None:
     world = machines(3, nodes=nodes)
     hooks, (_, vanishing) = webhooks(world), sign_in(world, [lost], [STAYS, VANISHES])
@@ -151,7 +151,7 @@ def test_without_a_smaller_side_all_keep_serving_and_the_doubt_stays(nodes, zone
 # --- a zone does not fence itself
 
 
-@pytest.mark.parametrize("fault", ["stall", "late"])
+@pytest.mark.parametrize("fault", variants("stall", "late"))
 def test_a_zone_that_is_busy_as_a_whole_sends_nobody_away(fault) -> None:
     world = machines()
     for machine in MACHINES:

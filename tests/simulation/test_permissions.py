@@ -24,6 +24,13 @@ SEEDS = (2, 3, 5, 48)
 
 @pytest.mark.slow
 def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
+    verdict = run_seed(SEEDS[0], OPTIONS)
+    assert verdict.outcome is Outcome.VALID, verdict.violation
+    assert min(verdict.looked[one] for one in ("room frames judged", "statuses judged")) >= 5
+
+
+@pytest.mark.long
+def test_s_authz_nothing_forbidden_is_sent_in_runs_that_have_every_situation() -> None:
     coverage: Counter[str] = Counter()
     for seed in SEEDS:
         verdict = run_seed(seed, OPTIONS)

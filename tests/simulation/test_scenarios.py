@@ -13,7 +13,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.peers import repair
 from presence_actors.core.vocabulary import Bye, Quality, Set, UserStatus
 from presence_actors.lab.sim.cluster.network import Faults
-from tests.long_runs import seeds
+from tests.long_runs import long_cases, seeds
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -427,7 +427,7 @@ def test_a_worker_that_wakes_up_reads_its_input_before_marking_peers_silent() ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("beats", range(8))
+@pytest.mark.parametrize("beats", [0, 4, *long_cases(1, 2, 3, 5, 6, 7)])
 def test_a_brief_stall_of_the_whole_host_causes_no_event(beats: int) -> None:
     """All processes stall together, and each must count its unread messages as signs of life.
 

@@ -19,7 +19,7 @@ from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.promise.judge import Cut, Look
 from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import draw_outages
-from tests.long_runs import long_cases
+from tests.long_runs import long_cases, variants
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
@@ -220,7 +220,7 @@ def test_one_wrong_clock_causes_no_mark_even_if_its_node_restarts(ahead_ms: int)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["stall", "crash"])
+@pytest.mark.parametrize("fault", variants("stall", "crash"))
 def test_a_node_that_keeps_failing_leaves_the_balancer_and_no_mark_blinks(fault: str) -> None:
     world = cluster()
     alice = watcher(world)

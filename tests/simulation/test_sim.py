@@ -40,7 +40,6 @@ from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_ch
 from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.swarm.workload import has_app_server
 from presence_actors.lab.sim.verdict import Outcome
-from tests.long_runs import variants
 
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions.session import Session
@@ -51,7 +50,9 @@ REGRESSIONS = Path(__file__).with_name("regressions.txt")
 
 
 # One seed runs apart and one as nodes. `make sim` adds fresh seeds and the regression seeds.
-@pytest.mark.parametrize("seed", variants(1, 0))
+# The gate has a shorter run, in `test_a_seed_gives_one_trace_in_every_process`.
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 0])
 def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
     """No checker reports a violation under the drawn faults."""
     verdict = run_seed(seed, Options())

@@ -17,14 +17,15 @@ pytestmark = [
 ]
 
 _IN_ONE_ZONE = {**STORIES, **NODE_STORIES}
-_WITH_A_CROWD = ("a_gateway_is_killed", "a_node_is_killed")
+#: On nodes, `a_node_is_killed` contains all of it.
+_CONTAINED = "a_gateway_is_killed"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=pytest.mark.slow if name in _WITH_A_CROWD else ())
+        pytest.param(name, marks=pytest.mark.long if name == _CONTAINED else ())
         for name in _IN_ONE_ZONE
     ],
 )

@@ -271,7 +271,7 @@ def test_neither_an_early_crowd_nor_a_few_late_clients_prolong_the_wait() -> Non
     restart.assert_offline(["user0"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_gateway_that_keeps_turning_clients_away_prolongs_the_wait() -> None:
     restart = Restart(users=1)
     for second in range(30, 151, 30):

@@ -10,6 +10,7 @@ from typing import Final
 import pytest
 
 from presence_actors.lab.experiments.definition import Strategy
+from presence_actors.lab.experiments.report import figures
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.pages import (
     write_comparison,
@@ -19,6 +20,7 @@ from presence_actors.lab.experiments.report.pages import (
 from presence_actors.lab.experiments.report.sweep_page import write_sweep
 from presence_actors.lab.experiments.results import Sweep
 from tests.integration.browser.chromium import Chromium
+from tests.long_runs import variants
 from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V5, PLOTS, quick_report
 
 pytestmark = pytest.mark.browser
@@ -76,7 +78,14 @@ async def check(browser: Chromium, page: Path) -> list[str]:
     return await browser.look(f"Object.keys({_SCALES})")
 
 
-def test_each_page_shows_its_plots_without_any_other_file(browser_program, tmp_path):
+@pytest.mark.parametrize("exports", variants(False, True), ids=["pages", "with exports"])
+def test_each_page_shows_its_plots_without_any_other_file(
+    browser_program, tmp_path, monkeypatch, exports
+):
+    if not exports:
+        # No page shows these, and they take most of the time. The tests of `report/` draw both.
+        for name in ("_png", "_pdf"):
+            monkeypatch.setattr(figures, name, lambda *_: b"")
     report = read_report(GOLDEN_V2)
     models = (Strategy.GOSSIP_MARKED, Strategy.TTL)
     other = quick_report("never-heal", sites=3, strategies=models, ttl_ms=(10_000,))

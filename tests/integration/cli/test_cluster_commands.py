@@ -30,6 +30,7 @@ from tests.command_line import run_here
 from tests.integration.cli.conftest import UP_S, Operator, remember
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
+from tests.long_runs import variants
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.slow
@@ -425,7 +426,7 @@ def test_a_state_folder_that_cannot_be_used_is_named(operator: Operator, command
 
 
 @pytest.mark.sockets
-@pytest.mark.parametrize("command", ["up", "status", "down"])
+@pytest.mark.parametrize("command", variants("up", "status", "down"))
 def test_a_ray_that_cannot_be_reached_is_named(operator: Operator, command: str) -> None:
     """The command fails immediately if the port is closed."""
     port = first_of_free_ports(1)

@@ -13,12 +13,13 @@ import pytest
 from presence_actors import connect
 from tests.integration.edge.readers import connect as connect_raw
 from tests.integration.quick_zone import QuickZone
+from tests.long_runs import variants
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
 
 #: Users are named by their kind and a number, and each is alone with `sam` in a room of that name.
 KINDS = ("gone", "hide", "bloc")
-USERS, ROUNDS = 20, 50
+USERS = 20
 EVE, SHOP = {"Authorization": "Bearer dev:eve"}, {"Authorization": "Bearer dev-server:shop"}
 
 
@@ -32,9 +33,9 @@ def shape(text: str) -> tuple[str, int]:
     return re.sub(r'"(cursor|ref)":"[^"]*"', r"\1", re.sub(r"\b\d{13}\b", "TIME", text)), size
 
 
-async def over_http(http: aiohttp.ClientSession, url: str, kind: str) -> list[str]:
+async def over_http(http: aiohttp.ClientSession, url: str, kind: str, rounds: int) -> list[str]:
     answers = []
-    for user in names(kind) * (ROUNDS // 2):
+    for user in names(kind) * (rounds // 2):
         for path in (f"/v1/users?ids={user}", f"/v1/topics/{user}"):
             async with http.get(url + path, headers=EVE) as response:
                 answers.append(
@@ -43,7 +44,7 @@ async def over_http(http: aiohttp.ClientSession, url: str, kind: str) -> list[st
     return answers
 
 
-async def over_sockets(http: aiohttp.ClientSession, url: str, kind: str) -> list[str]:
+async def over_sockets(http: aiohttp.ClientSession, url: str, kind: str, rounds: int) -> list[str]:
     async def one_round() -> list[str]:
         socket, frames = await connect_raw(http, url, "eve"), []
         await socket.send_json({"type": "sub", "topics": names(kind), "users": names(kind)})
@@ -53,11 +54,11 @@ async def over_sockets(http: aiohttp.ClientSession, url: str, kind: str) -> list
         await socket.close()
         return frames
 
-    rounds = await asyncio.gather(*(one_round() for _ in range(ROUNDS // 2)))
-    return [frame for frames in rounds for frame in frames]
+    results = await asyncio.gather(*(one_round() for _ in range(rounds // 2)))
+    return [frame for frames in results for frame in frames]
 
 
-async def over_events(http: aiohttp.ClientSession, url: str, kind: str) -> list[str]:
+async def over_events(http: aiohttp.ClientSession, url: str, kind: str, rounds: int) -> list[str]:
     async def one_round() -> list[str]:
         listed, events = ",".join(names(kind)), []
         async with http.get(
@@ -68,8 +69,8 @@ async def over_events(http: aiohttp.ClientSession, url: str, kind: str) -> list[
                 events += [text] if re.search(r"^event: (snap|status)$", text, re.MULTILINE) else []
         return events
 
-    rounds = await asyncio.gather(*(one_round() for _ in range(ROUNDS // 2)))
-    return [event for events in rounds for event in events]
+    results = await asyncio.gather(*(one_round() for _ in range(rounds // 2)))
+    return [event for events in results for event in events]
 
 
 async def disappears(
@@ -102,7 +103,8 @@ async def all_offline(http: aiohttp.ClientSession, url: str, users: list[str]) -
                     break
 
 
-def test_s_invis_a_thousand_answers_of_each_kind_are_equal_in_fields_and_size() -> None:
+@pytest.mark.parametrize("rounds", variants(4, 50))
+def test_s_invis_the_answers_of_each_kind_are_equal_in_fields_and_size(rounds: int) -> None:
     async def story() -> None:
         everyone, until = [user for kind in KINDS for user in names(kind)], asyncio.Event()
         async with (
@@ -118,8 +120,10 @@ def test_s_invis_a_thousand_answers_of_each_kind_are_equal_in_fields_and_size() 
                 group.create_task(disappears(http, cluster.urls[0], user, until))
             await all_offline(http, url, everyone)
             for ask in (over_http, over_sockets, over_events):
-                gone, *others = [Counter(map(shape, await ask(http, url, kind))) for kind in KINDS]
-                assert gone.total() == USERS * ROUNDS
+                gone, *others = [
+                    Counter(map(shape, await ask(http, url, kind, rounds))) for kind in KINDS
+                ]
+                assert gone.total() == USERS * rounds
                 assert others == [gone, gone], ask.__name__
             until.set()
 

@@ -22,6 +22,7 @@ from tests.integration.cli.conftest import operator  # noqa: F401  # a fixture
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.serving import serving
+from tests.long_runs import variants
 
 # ruff: noqa: F811  # the fixture
 
@@ -71,7 +72,7 @@ def test_what_is_taken_or_needs_a_cluster_is_refused_in_one_line(operator, tmp_p
     assert "no cluster a" in operator.is_refused_at_once("status")
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.parametrize("number", variants(signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
 def test_a_throwaway_server_answers_its_input_and_leaves_no_file(tmp_path, number):
     with serving("--nodes=2", folder=tmp_path, PRESENCE_STATE_DIR=str(tmp_path)) as served:
         assert [served.order(line) for line in ("cut", "Heal\r", "kill 1")] == 3 * ["ok"]

@@ -23,6 +23,7 @@ from presence_actors.actors.directory import (
 )
 from presence_actors.core.messages import Roster
 from presence_actors.core.shared import doubt_lease
+from tests.long_runs import variants
 
 HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
 
@@ -132,7 +133,7 @@ def settled(start, machines, homes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machines", ["xy", "xyz"])
+@pytest.mark.parametrize("machines", variants("xy", "xyz"))
 def test_moves_end_with_an_even_spread_whatever_the_homes_are(machines):
     for start, homes in product(product(machines, repeat=4), product("xyz", repeat=4)):
         loads = [settled(start, machines, homes).count(machine) for machine in machines]
