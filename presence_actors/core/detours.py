@@ -24,6 +24,7 @@ from presence_actors.core.events import ClusterChanged, MessagesReceived
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Detour, PeerMessage
+from presence_actors.core.shared.placement import worker_beside
 from presence_actors.core.shared.returns import LONG_AGO
 
 __all__ = ["Detours"]
@@ -145,10 +146,10 @@ class Detours:
         if now < peer.ask_at:
             return []
         if now - peer.carried_at >= self._knobs.peer_silence_ms:
-            # The seats of one number share a machine. Each pair begins with another worker.
-            ends = [one.replace("/g", "/w") for one in (self._name, name)]
+            # Each pair begins with another worker.
+            ends = [worker_beside(self._name), worker_beside(name)]
             # Workers without a common shard are silent to each other, but hear all gateways.
-            heard = {one.replace("/g", "/w") for one in self.peers if self._is_heard(one, now)}
+            heard = {worker_beside(one) for one in self.peers if self._is_heard(one, now)}
             thirds = [one for one in self._workers if one not in ends and one in heard]
             later = [one for one in thirds if one > (peer.carrier or ends[0])]
             peer.carrier = next(iter(later or thirds), None)

@@ -1373,7 +1373,7 @@ MUTANTS: Final = (
     Mutant(
         "go round only through a worker that is heard itself",
         "presence_actors/core/detours.py",
-        'heard = {one.replace("/g", "/w") for one in self.peers',
+        "heard = {worker_beside(one) for one in self.peers",
         "heard = {one for one in self.peers",
         "tests/unit/core/test_detours.py",
         "without_a_common_shard",

@@ -14,6 +14,7 @@ import msgspec
 from presence_actors.actors.directory import Description, Directory, LeaseAnswer, Machine
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.shared.placement import worker_beside
 
 __all__ = [
     "AWAY_MS_MAX",
@@ -96,10 +97,7 @@ def next_move(
     if moves := _to_emptiest(described, machines, lambda one: one.host in unwanted):
         return moves[0]
     for seats in _by_kind(described):
-        home_of = {
-            one.actor: (homes or {}).get(NodeName(one.name.replace("/g", "/w")), "")
-            for one in seats
-        }
+        home_of = {one.actor: (homes or {}).get(worker_beside(one.name), "") for one in seats}
         move = _homeward(seats, machines, home_of) or _balancing(seats, sorted(machines), home_of)
         if move is not None:
             return move

@@ -34,8 +34,9 @@ from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.health.racks import Aftermath, judge_racks
 from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
-from presence_actors.core.ids import NodeName, name_of, zone_of
+from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
+from presence_actors.core.shared.placement import gateway_beside
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import bypass_proxy
@@ -151,9 +152,7 @@ def _layout(survey: Survey) -> Iterator[Check]:
     places = {name_of(worker): at for worker, at in lease.voters.items()}
     machines = len({*places.values()})
     alone = sorted(
-        name
-        for name, at in places.items()
-        if directory.machine_of(NodeName(name.replace("/w", "/g"))) != at
+        name for name, at in places.items() if directory.machine_of(gateway_beside(name)) != at
     )
     if len({*places.values(), *directory.roster.running.values()}) == 1:
         return

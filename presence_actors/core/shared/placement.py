@@ -45,6 +45,7 @@ __all__ = [
     "awaited",
     "dealt",
     "for_other_zones",
+    "gateway_beside",
     "is_free_to_restart",
     "is_free_to_stop",
     "layout_of",
@@ -55,6 +56,7 @@ __all__ = [
     "replicas_of",
     "retiring_from",
     "shard_of",
+    "worker_beside",
     "workers_of",
 ]
 
@@ -83,6 +85,26 @@ def shard_of(topic: Topic, *, shards: int) -> ShardId:
 def rank(seed: str, name: NodeName) -> int:
     """Return the rendezvous rank of `name` for `seed`. The lowest rank is preferred."""
     return _hash(f"{seed}|{name}")
+
+
+def worker_beside(seat: NodeName) -> NodeName:
+    """Return the worker with a seat's number. The seats of one number are placed on one machine.
+
+    A zone's name has no slash (`config.check_zone`), so only the seat's own letter can match.
+
+    >>> worker_beside(NodeName("gw/g1")), worker_beside(NodeName("gw/w1"))
+    ('gw/w1', 'gw/w1')
+    """
+    return NodeName(seat.replace("/g", "/w"))
+
+
+def gateway_beside(seat: NodeName) -> NodeName:
+    """Return the gateway with a seat's number, as `worker_beside` returns the worker.
+
+    >>> gateway_beside(NodeName("west/w1"))
+    'west/g1'
+    """
+    return NodeName(seat.replace("/w", "/g"))
 
 
 def replicas_of(shard: ShardId, workers: Sequence[Worker], *, replicas: int) -> list[NodeName]:

@@ -27,6 +27,7 @@ from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.shared.contact import Finding, PeerState
+from presence_actors.core.shared.placement import gateway_beside, worker_beside
 from presence_actors.core.shared.returns import LONG_AGO, News, Returns
 
 __all__ = ["GatewayLiveness"]
@@ -226,7 +227,7 @@ class GatewayLiveness:
     def is_given_up(self, worker: NodeId) -> bool:
         """Return whether the gateway beside a worker has lost its lease."""
         roster, name = self._rosters.get(zone_of(worker)), name_of(worker)
-        is_vacant = roster is not None and name.replace("/w", "/g") in roster.vacant
+        is_vacant = roster is not None and gateway_beside(name) in roster.vacant
         return is_vacant or any(_worker_beside(one) == name for one in self.lapsed)
 
     @property
@@ -316,4 +317,4 @@ class GatewayLiveness:
 
 
 def _worker_beside(gateway: NodeId) -> NodeName:
-    return NodeName(name_of(gateway).replace("/g", "/w"))
+    return worker_beside(name_of(gateway))

@@ -33,6 +33,7 @@ from msgspec.structs import replace
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.shared.placement import gateway_beside
 from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, PlannedFault, RunPlan
 
 __all__ = [
@@ -247,7 +248,7 @@ def _plan_of(seed: int, *, zones: int, nodes: int, random: Random) -> RunPlan:
 
 
 def _add_people(plan: RunPlan, random: Random) -> None:
-    gateways = [NodeName(machine.replace("/w", "/g")) for machine in machines_of(plan)]
+    gateways = [gateway_beside(machine) for machine in machines_of(plan)]
     for user, behaviour in enumerate(_USERS):
         for device in ("mobile", "desktop")[: random.choice([1, 1, 2])]:
             persona = Persona(
