@@ -8,7 +8,10 @@ chooses the way, since only it knows what arrives:
 * A seat that is asked sends its frames through that worker. On the link itself it sends only
   *probes*, by which the asker finds out that the link is back.
 
-So no frame travels twice, a dead peer costs the others only the questions, and an earlier release,
+The two directions are independent, so a peer has a state for each: `_Inbound` and `_Outbound`.
+`Detours._inbound` and `_outbound` derive them from the times in `_Peer`.
+
+No frame travels twice, a dead peer costs the others only the questions, and an earlier release,
 which never asks, is sent all directly. All ages are round trips (`core.shared.clocks`), so a detour
 makes nothing look younger than it is. Frames can overtake each other as the way changes.
 """
@@ -16,6 +19,7 @@ makes nothing look younger than it is. Frames can overtake each other as the way
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from presence_actors.config import Knobs
@@ -33,23 +37,51 @@ __all__ = ["Detours"]
 _WORKERS_MIN: Final = 3
 
 
+class _Inbound(Enum):
+    """How a peer's frames reach us. Each finding lasts for `peer_silence_ms`."""
+
+    #: On the link, and in time. There is nothing to ask.
+    DIRECT = auto()
+    #: Through our carrier. We keep asking through it, or the peer would return to the link.
+    CARRIED = auto()
+    #: Late or not at all. Each question goes through the next worker.
+    MISSING = auto()
+
+
+class _Outbound(Enum):
+    """How our frames go to a peer."""
+
+    #: On the link, since the peer has not asked lately.
+    DIRECT = auto()
+    #: Through the worker that it has asked through. The link gets only probes.
+    ROUND = auto()
+    #: It has asked, but we no longer hear that worker. The link is the better chance.
+    STRANDED = auto()
+
+
 @dataclass(slots=True)
 class _Peer:
-    #: When it was last heard directly and in time, or else was first sent anything.
-    heard_at: int | None = None
-    #: Its incarnation, and when any frame of that last came.
+    """The facts about another seat of the zone."""
+
+    #: Its incarnation, when any frame of that last came, and the greatest `Detour.sent` among them.
     node: NodeId | None = None
     seen_at: int = LONG_AGO
+    newest: int = LONG_AGO
+
+    # Inbound.
+    #: When it was last heard directly and in time, or else was first sent anything.
+    heard_at: int = LONG_AGO
     #: The worker that we ask through, and when that last brought a frame of the peer.
     carrier: NodeName | None = None
     carried_at: int = LONG_AGO
-    #: The greatest `Detour.sent` that has come round.
-    newest: int = LONG_AGO
+    #: When the next question may go.
+    ask_at: int = LONG_AGO
+
+    # Outbound.
     #: The worker that the peer has asked through, and until when that holds.
     way: NodeName | None = None
     way_until: int = LONG_AGO
-    #: When the next question and the next probe may go.
-    ask_at: int = LONG_AGO
+    #: When the next probe may go.
     probe_at: int = LONG_AGO
 
 
@@ -62,11 +94,30 @@ class Detours:
         #: Empty in a zone that is too small for detours.
         self.peers: dict[NodeName, _Peer] = {}
 
+    # States.
+
+    def _inbound(self, peer: _Peer, now: Instant) -> _Inbound:
+        if now - peer.heard_at < self._knobs.peer_silence_ms:
+            return _Inbound.DIRECT
+        if now - peer.carried_at < self._knobs.peer_silence_ms:
+            return _Inbound.CARRIED
+        return _Inbound.MISSING
+
+    def _outbound(self, peer: _Peer, now: Instant) -> _Outbound:
+        if peer.way is None or now >= peer.way_until:
+            return _Outbound.DIRECT
+        worker = self.peers.get(peer.way)
+        if worker is not None and self._inbound(worker, now) is _Inbound.DIRECT:
+            return _Outbound.ROUND
+        return _Outbound.STRANDED
+
+    # Input.
+
     def note_cluster(self, event: ClusterChanged) -> None:
         """Set the seats of the zone."""
-        self._workers = sorted(one.name for one in event.workers)
+        self._workers = sorted(worker.name for worker in event.workers)
         names = (*self._workers, *event.gateways) if len(self._workers) >= _WORKERS_MIN else ()
-        self.peers = {one: self.peers.get(one) or _Peer() for one in names if one != self._name}
+        self.peers = {name: self.peers.get(name) or _Peer() for name in names if name != self._name}
 
     def note_frame(self, frame: MessagesReceived, late_ms: int, now: Instant) -> None:
         """Record a frame that has come directly, with the age of its sender's last dated one."""
@@ -96,41 +147,45 @@ class Detours:
         if peer.node != detour.sender:
             # A replaced incarnation may still run. As with links, only one has the name.
             is_older = peer.node is not None and is_newer(peer.node, detour.sender)
-            if self._is_heard(name, now) or (is_older and peer.seen_at > oldest):
+            if self._inbound(peer, now) is _Inbound.DIRECT or (is_older and peer.seen_at > oldest):
                 return False, []
             peer.node, peer.newest = detour.sender, LONG_AGO
         peer.seen_at, peer.newest = now, max(peer.newest, detour.sent)
+        # We stay with a carrier for as long as it brings frames.
         if through == peer.carrier or peer.carried_at <= oldest:
             peer.carrier, peer.carried_at = through, now
         if detour.messages:
             return True, []
         peer.way, peer.way_until = through, now + 2 * self._knobs.peer_silence_ms
         # A worker sends a gateway nothing without a beat, so it cannot wait for a frame to ask.
-        return False, [] if self._is_heard(name, now) else self._ask(name, peer, now)
+        return False, self._ask(name, peer, now)
+
+    # Output.
 
     def route(self, sends: list[Send], now: Instant) -> list[Send]:
         """Return the frames to send in place of these, with at most one for each seat."""
         oldest = now - self._knobs.peer_silence_ms
         for send in sends:
+            # Every frame passes here, so this tests for `DIRECT` in both directions without a call.
             peer = self.peers.get(send.to)
-            if peer and (peer.heard_at is None or peer.heard_at <= oldest or now < peer.way_until):
+            if peer and (peer.heard_at <= oldest or now < peer.way_until):
                 break
         else:
             return sends
         frames: dict[NodeName, list[PeerMessage]] = {}
         for send in sends:
-            for one in self._route(send, now):
-                frames.setdefault(one.to, []).extend(one.messages)
+            for routed in self._route(send, now):
+                frames.setdefault(routed.to, []).extend(routed.messages)
         return [Send(to, messages) for to, messages in frames.items()]
 
     def _route(self, send: Send, now: Instant) -> list[Send]:
         name, peer = send.to, self.peers.get(send.to)
         if peer is None or isinstance(send.messages[-1], Detour):
             return [send]
-        if peer.heard_at is None:
-            peer.heard_at = now
-        sends = [] if self._is_heard(name, now) else self._ask(name, peer, now)
-        if peer.way is None or now >= peer.way_until or not self._is_heard(peer.way, now):
+        if peer.heard_at == LONG_AGO:
+            peer.heard_at = now  # It is not missing before it has had the time to answer.
+        sends = self._ask(name, peer, now)
+        if peer.way is None or self._outbound(peer, now) is not _Outbound.ROUND:
             return [send, *sends]
         sends.append(Send(peer.way, [Detour(self._node, name, now, send.messages)]))
         if now >= peer.probe_at:
@@ -138,22 +193,25 @@ class Detours:
             sends.append(Send(name, [Detour(self._node, name, now)]))
         return sends
 
-    def _is_heard(self, name: NodeName, now: Instant) -> bool:
-        heard_at = self.peers[name].heard_at if name in self.peers else None
-        return heard_at is not None and now - heard_at < self._knobs.peer_silence_ms
-
     def _ask(self, name: NodeName, peer: _Peer, now: Instant) -> list[Send]:
-        if now < peer.ask_at:
+        """Return the question to a peer, if one is due."""
+        inbound = self._inbound(peer, now)
+        if inbound is _Inbound.DIRECT or now < peer.ask_at:
             return []
-        if now - peer.carried_at >= self._knobs.peer_silence_ms:
-            # Each pair begins with another worker.
-            ends = [worker_beside(self._name), worker_beside(name)]
-            # Workers without a common shard are silent to each other, but hear all gateways.
-            heard = {worker_beside(one) for one in self.peers if self._is_heard(one, now)}
-            thirds = [one for one in self._workers if one not in ends and one in heard]
-            later = [one for one in thirds if one > (peer.carrier or ends[0])]
-            peer.carrier = next(iter(later or thirds), None)
+        if inbound is _Inbound.MISSING:
+            peer.carrier = self._next_carrier(name, peer, now)
         if peer.carrier is None:
             return []
         peer.ask_at = now + self._knobs.gateway_beat_ms // 4
         return [Send(peer.carrier, [Detour(self._node, name, now)])]
+
+    def _next_carrier(self, name: NodeName, peer: _Peer, now: Instant) -> NodeName | None:
+        """Return the next worker of a third machine that we hear. Each seat begins with another."""
+        ends = [worker_beside(self._name), worker_beside(name)]
+        oldest = now - self._knobs.peer_silence_ms
+        direct = (seat for seat, other in self.peers.items() if other.heard_at > oldest)
+        # Workers without a common shard are silent to each other, but hear all gateways.
+        heard = {worker_beside(seat) for seat in direct}
+        thirds = [worker for worker in self._workers if worker not in ends and worker in heard]
+        later = [worker for worker in thirds if worker > (peer.carrier or ends[0])]
+        return next(iter(later or thirds), None)

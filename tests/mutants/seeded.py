@@ -1373,8 +1373,8 @@ MUTANTS: Final = (
     Mutant(
         "go round only through a worker that is heard itself",
         "presence_actors/core/detours.py",
-        "heard = {worker_beside(one) for one in self.peers",
-        "heard = {one for one in self.peers",
+        "heard = {worker_beside(seat) for seat in direct}",
+        "heard = {*direct}",
         "tests/unit/core/test_detours.py",
         "without_a_common_shard",
     ),
