@@ -1443,6 +1443,14 @@ MUTANTS: Final = (
         "wakes_beside",
     ),
     Mutant(
+        "forgive a sick machine that is still late",
+        _ATTENDANCE,
+        "if beat.is_unanswered and self._is_still_sick(seat, gateway, now):",
+        "if False:",
+        "tests/unit/core/shared/test_doubt_lease.py",
+        "heals_no_sick_gateway",
+    ),
+    Mutant(
         "take a machine out after one burst of stalls",
         _ATTENDANCE,
         "if 2 * (self.last_at - self.first_at) < knobs.relapse_ms:",

@@ -206,6 +206,20 @@ def test_a_sick_machine_loses_its_lease_until_it_is_steady(kind: str) -> None:
     assert site.run_until(lambda: site.gateway(2).ready, 20 * S + 65 * S)
 
 
+@pytest.mark.long
+def test_a_machine_with_rare_outages_stays_out_for_as_long_as_it_loses_packets() -> None:
+    site = Site()
+    alice, _, certain = site.watch(0), site.tabs(2), []
+    site.lose_packets("a/w2", 0.3, 300 * S)
+    for _ in range(300):
+        site.run(S)
+        certain.append(is_certain(alice))
+        assert site.lapsed() == ["a/g2"] or not site.sent_away
+    assert sum(certain) >= 0.8 * len(certain)
+    assert site.lapsed() == ["a/g2"]
+    assert site.run_until(lambda: site.gateway(2).ready, 65 * S)
+
+
 @pytest.mark.slow
 def test_one_burst_of_stalls_sends_nobody_away() -> None:
     site = Site()

@@ -116,7 +116,7 @@ class _Seat:
         self.put_off_forgiving(now, knobs)
 
     def put_off_forgiving(self, now: Instant, knobs: Knobs) -> None:
-        """Begin anew the time that the seat must pass without an outage."""
+        """Begin anew the time for which the seat must be steady."""
         self.forgiven_at = now + _RELAPSES_KEPT * knobs.relapse_ms
 
 
@@ -180,6 +180,8 @@ class Attendance:
         machine = self._roster.running.get(seat.node) if self._roster else None
         if machine and machine != seat.machine:
             seat.outages, seat.machine = 0, machine  # It has left them behind.
+        if beat.is_unanswered and self._is_still_sick(seat, gateway, now):
+            seat.put_off_forgiving(now, self._knobs)
 
     def _follow_outages(self, seat: _Seat, gateway: NodeId, now: Instant, late_ms: int) -> None:
         arrival, knobs = self._arrival(seat, now), self._knobs
@@ -238,6 +240,15 @@ class Attendance:
         if self._terms[gateway].can_lapse and self._fault_of(gateway, now) is _Health.SICK:
             return _Standing.SICK
         return _Standing.GOOD
+
+    def _is_still_sick(self, seat: _Seat, gateway: NodeId, now: Instant) -> bool:
+        """Return whether a sick gateway is late, which shows that its trouble goes on.
+
+        A lossy machine often passes a minute without an outage, but hardly without being late. If
+        only outages counted, it would get its lease back and cause marks again.
+        """
+        is_sick = seat.health(now, self._knobs) is _Health.SICK
+        return is_sick and self._standing(gateway, now) is _Standing.LATE
 
     def _is_alone_late(self, gateway: NodeId, now: Instant) -> bool:
         """Return whether half of the third machines have been heard in time for a while."""

@@ -116,6 +116,30 @@ def test_a_late_gateway_is_vouched_for_only_if_others_are_late_too(is_third_late
     assert attendance.vouch(G0, 5) == is_third_late
 
 
+@pytest.mark.parametrize(
+    ("silent_s", "late", "stays_out"),
+    [
+        pytest.param((10, 20, 30), [G0], True, id="sick and late"),
+        pytest.param((10, 20, 30), [], False, id="sick and in time"),
+        pytest.param((10, 20, 30), GATEWAYS, False, id="sick while all are late"),
+        pytest.param((20, 25, 30), [G0], False, id="late after one burst"),
+    ],
+)
+def test_a_minute_without_an_outage_heals_no_sick_gateway_that_alone_was_late(
+    silent_s, late, stays_out
+):
+    attendance = witness(zone())
+    for second in range(100):
+        for gateway in reversed(GATEWAYS):
+            if gateway != G0 or second not in silent_s:
+                beat = Beat(0, [], is_unanswered=second == 60 and gateway in late)
+                attendance.note_beat(gateway, beat, 1_000 * second)
+        if second == 40:
+            assert attendance.is_unsteady(G0, 40_000)
+    assert attendance.is_unsteady(G0, 99_000) == stays_out
+    assert attendance.vouch(G0, 99_000) != stays_out
+
+
 def test_nobody_vouches_for_a_replaced_gateway_or_for_an_unlisted_one():
     attendance = witness(zone().started("a/g0/2", "y"))
     assert [attendance.vouch(one, 0) for one in (G0, "a/g1/2", G1)] == [False, False, True]
