@@ -64,6 +64,8 @@ _SICK_MS: Final = (120_000, 200_000)
 _QUICK_MS: Final = (35_000, 35_000)
 #: A machine is sick if it stalls or crashes at least this often.
 _SICK_PERIOD_MS: Final = 30_000
+#: So is one that loses this share of its packets. With less, its outages can be minutes apart.
+_SICK_LOSS: Final = 0.4
 
 
 class Promise(Scenario):
@@ -201,7 +203,8 @@ class Promise(Scenario):
             return
         end, has_short_lease = now + fault.span_ms, knobs.lease_ms <= Knobs().lease_ms
         is_periodic = fault.kind in (FaultKind.PAUSE, FaultKind.CRASH)
-        keeps_failing = is_periodic and 0 < fault.amount <= _SICK_PERIOD_MS
+        is_lossy = fault.kind is FaultKind.LOSS and fault.amount >= _SICK_LOSS
+        keeps_failing = is_lossy or (is_periodic and 0 < fault.amount <= _SICK_PERIOD_MS)
         if self._is_of_link(fault):
             record.losses.append(Loss("", now, end, *_LINK_MS))
         elif has_short_lease and (machine := lost_by(fault, self.plan)):
