@@ -1443,6 +1443,14 @@ MUTANTS: Final = (
         "wakes_beside",
     ),
     Mutant(
+        "close a topic that a new replica has yet to answer for",
+        "presence_actors/core/gateway/topics/subscriptions.py",
+        "if view.is_resuming:",
+        "if False:",
+        "tests/unit/core/gateway/topics/test_subscriptions.py",
+        "watched_again_during",
+    ),
+    Mutant(
         "forgive a sick machine that is still late",
         _ATTENDANCE,
         "if beat.is_unanswered and self._is_still_sick(seat, gateway, now):",

@@ -87,7 +87,7 @@ class Merger:
         for view in self._topics.existing(changed.loaded):
             incremental = view.loaded and view.topic not in resynced
             upstream.progress.note_loaded(view.topic, incremental=incremental)
-            view.loaded = True
+            view.loaded, view.is_resuming = True, False
             if isinstance(view, RoomView):
                 view.reach_changed = True
                 yield view

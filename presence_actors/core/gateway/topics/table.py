@@ -96,6 +96,7 @@ class TopicTable:
             # A replica that was unsynced or behind may not have sent all rows.
             if not upstream.health.reach.ready or upstream.progress.is_partial(view.topic):
                 view.loaded = False
+            view.is_resuming = view.loaded
             topics[not view.loaded].append(view.topic)
         for room in self.shards[shard].rooms.values():
             room.reach_changed = True

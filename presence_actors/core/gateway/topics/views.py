@@ -127,7 +127,7 @@ def is_of_user(topic: str) -> bool:
 class TopicView:
     """The rows of one topic, such as `namespace/room:lobby`."""
 
-    __slots__ = ("loaded", "pins", "rows", "shard", "topic")
+    __slots__ = ("is_resuming", "loaded", "pins", "rows", "shard", "topic")
 
     def __init__(self, topic: Topic, shard: ShardId) -> None:
         self.topic = topic
@@ -136,6 +136,8 @@ class TopicView:
         self.rows: tuple[dict[Key, Row], ...] = NO_ROWS
         #: Set when a replica has sent the whole topic; cleared if it must be requested again.
         self.loaded = False
+        #: Set while a new replica has yet to send the rows that this view lacks.
+        self.is_resuming = False
         #: The number of connections, sessions, queries and commands that need the topic.
         self.pins = 0
 

@@ -553,3 +553,20 @@ def test_the_expiry_of_an_intent_of_an_unwatched_user_sends_nothing() -> None:
     stage.passes(KNOBS.interest_linger_ms)
     stage.says(carol, Ping())
     assert stage.passes(5_000) == []
+
+
+def test_a_user_who_is_watched_again_during_a_change_of_replica_is_not_offline() -> None:
+    """The new replica answers late, and only with the rows that the gateway lacked."""
+    stage, bob = Stage(), "default/user:bob"
+    stage.replica.stamped(user_row())
+    carol = watcher(stage, Sub(users=["bob"]))
+    stage.says(carol, Unsub(users=["bob"]))
+    stage.other.loads = stage.replica.is_there = False
+    stage.passes(KNOBS.interest_linger_ms + 1_000)
+    effects = stage.says(carol, Sub(users=["bob"]))
+    effects += stage.hears(stage.replica.says(loaded=[bob])) + stage.ticks()
+    shown = [frame.status for frame in told(effects, carol) if isinstance(frame, StatusFrame)]
+    assert shown == [UserStatus.ONLINE]
+    stage.says(carol, Unsub(users=["bob"]))
+    stage.passes(KNOBS.interest_linger_ms + 1_000)
+    assert bob not in stage.replica.topics
