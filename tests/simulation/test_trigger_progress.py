@@ -332,7 +332,7 @@ def test_a_thousand_visits_leave_one_record_and_the_end_of_the_trigger_none() ->
     assert len(club.stored("progress/")) == 1
     assert max(sizes) < 80
     club.call(replace(command, cancels=True))
-    club.run(3 * S)
+    club.run(5 * S)
     assert club.stored("progress/") == []
 
 

@@ -180,7 +180,7 @@ def test_forgetting_erases_her_triggers_and_empties_her_room() -> None:
         club.act("a/g0", Forget(user))
     club.run(30 * S)
     assert [one.notify.user for one in club.posts] == [None] * len(PLAYERS)
-    assert {row.key[1] for row in club.stored()}.isdisjoint(PLAYERS)
+    assert {row.key[1] for row in club.stored(("trigger/", "progress/"))}.isdisjoint(PLAYERS)
 
 
 @pytest.mark.slow

@@ -135,6 +135,12 @@ class Lanes:
 
     # For the worker.
 
+    def is_running_low(self, answer: NoticeAnswered) -> bool:
+        """Return whether an answer leaves half of its lane free. Turns cost less in batches."""
+        request = self._requests.get(answer.id)
+        under_way = 0 if request is None else self._lanes[request[0]].under_way
+        return 2 * (under_way - 1) <= NOTIFICATIONS_PER_LANE_MAX
+
     def note_answer(self, answer: NoticeAnswered, now: Instant) -> None:
         """Free the place of a request, and record what the receiver asks for."""
         if answer.is_gone:

@@ -59,7 +59,7 @@ from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.departure import Departure, membership_of
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
-from presence_actors.core.replica.lanes import Kind, Lanes, Waiter
+from presence_actors.core.replica.lanes import Lanes, Waiter
 from presence_actors.core.replica.peers.gossip import Gossip, GossipReceiver, Peer
 from presence_actors.core.replica.reachability import Reachability, Readiness
 from presence_actors.core.replica.records.adoption import records_to_compact, sessions_since
@@ -450,7 +450,7 @@ class ReplicaMachine:
             self._stall_guard.is_active(now.instant) or self._gossip.awaits_records(now)
         )
         # Without the record of an acceptance, a check in this tick would send that status again.
-        self._write_webhook_records(webhooks)
+        self._write_webhook_records()
         webhooks.run_due(
             is_synced=context.is_ready and is_current,
             is_up_to_date=not is_behind,
@@ -459,23 +459,21 @@ class ReplicaMachine:
         )
         if self._gives_turns:
             context.lanes.run_due(now.instant, webhooks.take_turn)
-        self._write_webhook_records(webhooks)
+        self._write_webhook_records()
         context.effects += context.lanes.take_started()
         due = (webhooks.deadline(), context.lanes.deadline() if self._gives_turns else None)
         return min((at for at in due if at is not None), default=None)
 
     def _take_turn(self, waiter: Waiter, now: Now) -> None:
-        """Use a place that has become free between two ticks."""
+        """Use a place that has become free. The worker calls `_write_webhook_records` next."""
         self._context.now = now
         if (webhooks := self._records.webhooks) is not None:
             webhooks.take_turn(waiter)
-            # The answer may come before the next tick, and needs the record of its notification.
-            if waiter.kind is Kind.STATUS:
-                self._write_webhook_records(webhooks)
 
-    def _write_webhook_records(self, webhooks: Webhooks) -> None:
-        if self._store.is_clock_usable(self._context.now):
-            self._writer.write_urgent(webhooks.take_records())
+    def _write_webhook_records(self) -> None:
+        records = self._records
+        if records.webhooks is not None and self._store.is_clock_usable(self._context.now):
+            self._writer.write_urgent(records.webhooks.take_records())
 
     def _round(self) -> None:
         """Send peers their deltas. In an idle round, do the upkeep first and add promises."""

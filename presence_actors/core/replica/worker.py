@@ -299,26 +299,34 @@ class WorkerMachine:
         return disk is None or not disk.has_started or disk.writer.is_flushed(now)
 
     def _on_answer(self, answer: NoticeAnswered, batch: _Batch) -> None:
-        """Give the free place to the next webhook. Waiting for a tick would slow a crowd down."""
+        """Record an answer. The next tick refills its place, unless a quick receiver would idle."""
         now = self._now.instant
         # After a stall, the replicas must first find out that their news is old.
         is_late = self._due is not None and now - self._due >= self._knobs.stall_ms
+        is_wanted = self._lanes.is_running_low(answer)
         if answer.shard in self._replicas:
             self._dispatch(answer.shard, answer)
         else:
             self._lanes.note_answer(answer, now)
-        if not is_late:
+        if is_wanted and not is_late:
             self._give_turns(batch)
         self._tick_by(self._lanes.deadline())
 
     def _give_turns(self, batch: _Batch) -> None:
-        self._lanes.run_due(self._now.instant, self._give_turn)
-        batch.take(self._lanes.take_started())
+        """Let the replicas use the free places. A public method of theirs would be released."""
+        served: dict[ShardId, ReplicaMachine] = {}
 
-    def _give_turn(self, waiter: Waiter) -> None:
-        if (replica := self._replicas.get(waiter.shard)) is not None:
-            replica._take_turn(waiter, self._now)  # noqa: SLF001  # a public member would be released
-            self._wake(waiter.shard)
+        def give_turn(waiter: Waiter) -> None:
+            if (replica := self._replicas.get(waiter.shard)) is not None:
+                served[waiter.shard] = replica
+                replica._take_turn(waiter, self._now)  # noqa: SLF001
+
+        self._lanes.run_due(self._now.instant, give_turn)
+        for shard, replica in served.items():
+            # An answer may come before the next tick, and needs the record of its notification.
+            replica._write_webhook_records()  # noqa: SLF001
+            self._wake(shard)
+        batch.take(self._lanes.take_started())
 
     def _on_disk(self, event: DiskEvent) -> None:
         disk, now = self._disk, self._now

@@ -67,6 +67,8 @@ __all__ = ["Armed", "Progress", "namespace_of"]
 #: The watches, and the stored records, that one tick looks at.
 _STEP: Final = 100
 _RECORDS_STEP: Final = 200
+#: A drop costs about as much for one record as for a hundred, so they are collected for this long.
+_DROP_MS: Final = 2_000
 #: A stored time may be this many `drift_ms_max` too early: by the clocks of its writer and of its
 #: reader, and by a jump that was too small to be moved along.
 _DRIFTS: Final = 3
@@ -138,6 +140,8 @@ class Progress:
         self._unwritten: dict[Key, Row] = {}
         #: The keys of records of progress that may have no trigger left.
         self._loose: list[Key] = []
+        #: When to drop them next.
+        self._drop_at = Instant(0)
         #: Triggers of other shards. Release 0.3.0 restores a trigger to its user's shard.
         self.misplaced: list[Row] = []
         #: Set before the sync, if a file that is newer than those of the shard may be lost.
@@ -185,7 +189,7 @@ class Progress:
     def _note_progress(self, record: Row) -> None:
         watch, is_stored = self.watch_of(record.key), record.key in self._durable
         if watch is None and is_stored:
-            self._loose.append(record.key)
+            self._loosen(record.key)
         elif watch is not None and not (is_stored and absence_in(record) == watch.absence):
             self._changed[watch.target] = watch
 
@@ -246,9 +250,14 @@ class Progress:
             self._changed.pop(watch.target, None)
             self._awaited.pop(watch.target, None)
             self._unwritten.pop(watch.key, None)
-            self._loose.append(watch.key)
+            self._loosen(watch.key)
         if self.listener is not None:
             self.listener.note_disarmed(key)
+
+    def _loosen(self, key: Key) -> None:
+        self._loose.append(key)
+        if self._markers.latest_of(key) is not None:  # It must not outlast her erasure.
+            self._drop_at = self._context.now.instant
 
     def _tell(self, keys: Iterable[Key], *, is_new_event: bool) -> None:
         if self.listener is not None:
@@ -266,7 +275,7 @@ class Progress:
     def has_work(self) -> bool:
         """Whether the next tick is due at once."""
         may_give_up = self._awaited and self._is_certain()
-        return bool(self._changed or self._loose or may_give_up) or not self._unread.is_done
+        return bool(self._changed or may_give_up) or not self._unread.is_done
 
     @property
     def is_idle(self) -> bool:
@@ -278,7 +287,7 @@ class Progress:
         self._note_clock()
         for row in self._unread.take():
             if is_progress(row):
-                self._loose.append(row.key)
+                self._loosen(row.key)
             elif row.key not in self.armed:
                 self._follow(row.key, is_stored=True)
         for _ in range(min(_STEP, len(self._changed))):
@@ -294,10 +303,12 @@ class Progress:
 
     def take_needless(self) -> list[Row]:
         """Remove and return the stored records of progress whose triggers have all ended."""
-        if not (self._loose and self._unread.is_done):
+        now = self._context.now.instant
+        if not (self._loose and self._unread.is_done) or now < self._drop_at:
             return []
         keys = dict.fromkeys(self._loose[-_RECORDS_STEP:])
         del self._loose[-_RECORDS_STEP:]
+        self._drop_at = now if self._loose else Instant(now + _DROP_MS)
         stored = (self._durable.get(key) for key in keys if self.watch_of(key) is None)
         return [*filter(None, stored)]
 
