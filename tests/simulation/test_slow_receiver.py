@@ -70,8 +70,8 @@ def test_a_worker_that_wakes_reads_of_a_return_before_it_posts() -> None:
     club = Club(machines=2, shards=1)
     next_user, *others = crowd_falls_due(club, 60)
     club.run(HANDLER_MS - S - 300)
-    club.stand_still(ZONE[0], 1_400)
-    club.run(400)
+    club.stand_still(ZONE[0], 2_500)
+    club.run(1_200)
     club.client(next_user, gateways=[1]).ask(Set(topic=table_of(next_user)))
     club.run(20 * S)
     posted = {one.notify.user for one in club.posts}
