@@ -292,6 +292,14 @@ def test_a_long_trigger_is_not_late_by_a_fault_that_comes_during_its_count() -> 
     assert breaches(510) == [("late long trigger", 466)]
 
 
+def test_a_long_trigger_counts_anew_only_from_the_fault_that_has_taken_a_file() -> None:
+    record = record_of(Stay("x", 0, 50 * S, has_left=True), faults=((100 * S, 110 * S),))
+    record.lost_files, record.end = [100 * S], 700 * S
+    assert trigger_breaches(record, 510, after_ms=400 * S) == []
+    assert trigger_breaches(record, None, after_ms=400 * S) == [("late long trigger", 621)]
+    assert trigger_breaches(record, None, after_ms=20 * S) == [("late long trigger", 80)]
+
+
 def test_a_slow_receiver_excuses_a_late_trigger_but_no_untrue_one() -> None:
     record = record_of(Stay("x", 0, 50 * S, has_left=True), Stay("x", 80 * S))
     assert trigger_breaches(record, None) == [("late trigger", 70)]

@@ -116,7 +116,9 @@ class Promise(Scenario):
             whole_ms = whole_ms + _STEP_MS if is_over else 0
             if self._is_faulty and self._is_past_lease(whole_ms) and self._has_restarted(whole_ms):
                 self.log("! all machines are back, removed or past their lease")
-                record.faults[-1] = (record.faults[-1][0], world.elapsed_ms)
+                begin = record.faults[-1][0]
+                record.faults[-1] = (begin, world.elapsed_ms)
+                record.lost_files += [begin] * world.may_lack_a_file(begin)
         for person in self._people:
             person.rest()
         rested_ms = world.elapsed_ms
