@@ -1257,7 +1257,7 @@ MUTANTS: Final = (
         "if self._wait(key, self._news()) is Wait.RECEIVER:",
         "if True:",
         _PROMISE,
-        "no_breach and 11",
+        "sick_machines and 17",
     ),
     Mutant(
         "post a waiting trigger before the input of a stall is read",
