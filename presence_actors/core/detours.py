@@ -74,6 +74,8 @@ class _Peer:
     #: The worker that we ask through, and when that last brought a frame of the peer.
     carrier: NodeName | None = None
     carried_at: int = LONG_AGO
+    #: When more than a question last came round.
+    detoured_at: int = LONG_AGO
     #: When the next question may go.
     ask_at: int = LONG_AGO
 
@@ -126,12 +128,13 @@ class Detours:
         if peer.node != frame.sender:
             peer.node, peer.newest = frame.sender, LONG_AGO
         peer.seen_at = now
-        if frame.messages and isinstance(probe := frame.messages[0], Detour):
-            # A probe is as late as the frames that came round, plus its lag behind them. What we
-            # are only to carry on says nothing of this link.
-            is_probe = (probe.sender, probe.to) == (frame.sender, self._name)
-            late_ms += peer.newest - probe.sent if is_probe else 0
-        if late_ms < self._knobs.peer_silence_ms:
+        first, span_ms = frame.messages[0] if frame.messages else None, self._knobs.peer_silence_ms
+        if isinstance(first, Detour) and (first.sender, first.to) == (frame.sender, self._name):
+            # A probe is as late as the frames that came round, plus its lag behind them.
+            late_ms += peer.newest - first.sent
+        elif now - peer.detoured_at < span_ms <= now - peer.heard_at:
+            return  # `late_ms` may be that of a frame which has overtaken this one.
+        if late_ms < span_ms:
             peer.heard_at = now
 
     def take(self, carrier: NodeId, detour: Detour, now: Instant) -> tuple[bool, list[Send]]:
@@ -155,6 +158,7 @@ class Detours:
         if through == peer.carrier or peer.carried_at <= oldest:
             peer.carrier, peer.carried_at = through, now
         if detour.messages:
+            peer.detoured_at = now
             return True, []
         peer.way, peer.way_until = through, now + 2 * self._knobs.peer_silence_ms
         # A worker sends a gateway nothing without a beat, so it cannot wait for a frame to ask.

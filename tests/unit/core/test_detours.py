@@ -50,3 +50,14 @@ def test_a_probe_makes_no_carrier_of_a_machine_that_is_late_on_every_way(
     detours.take(node("a/w1"), Detour(third, "a/w2", 500, ["a frame"]), 12_000)
     detours.note_frame(MessagesReceived(third, [Detour(third, "a/w2", 500)]), late_ms, 12_000)
     assert carriers(detours, 12_000) == expected
+
+
+def test_a_frame_that_was_overtaken_on_the_detour_is_no_sign_that_the_link_is_back(detours):
+    """Its age would be that of the newer frame."""
+    detours.take(node("a/w3"), Detour(node("a/g0"), "a/w2", 500, ["a new frame"]), 12_000)
+    detours.note_frame(MessagesReceived(node("a/g0"), ["an old frame"]), 0, 12_000)
+    assert carriers(detours, 12_000) == ["a/w3"]
+    detours.note_frame(
+        MessagesReceived(node("a/g0"), [Detour(node("a/g0"), "a/w2", 500)]), 0, 12_200
+    )
+    assert carriers(detours, 12_200) == []
