@@ -165,13 +165,14 @@ class HeldLease:
         """Drop all votes, because the clock that dates them has stood still."""
         self._vouched.clear()
 
+    def lasts_until(self, until: int) -> bool:
+        """Return whether the votes so far suffice until then."""
+        return self._terms is not None and self._terms.hold(self._vouched, until)
+
     def check(self, now: Instant) -> None:
         """Find out whether the others may take the gateway to have no clients."""
-        terms, vouched = self._terms, self._vouched
-        self.is_ending = not (
-            terms and terms.hold(vouched, now + max(self._near_ms, self._notice_ms))
-        )
-        if terms and (not self.is_ending or terms.hold(vouched, now + self._notice_ms)):
+        self.is_ending = not self.lasts_until(now + max(self._near_ms, self._notice_ms))
+        if not self.is_ending or self.lasts_until(now + self._notice_ms):
             self._ends_at, self.was_held = None, True
         elif self._ends_at is None:
             self._ends_at = now + self._notice_ms
