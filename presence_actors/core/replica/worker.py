@@ -176,7 +176,7 @@ class WorkerMachine:
         """Handle one event and return its effects, with at most one `Send` per node."""
         stall_ms = 0 if self._due is None else now.instant - max(self._due, self._now.instant)
         self._now = now = self._clocks.correct(now)
-        if stall_ms >= self._knobs.unreachable_after_ms:
+        if stall_ms >= self._knobs.stall_ms:
             self._on_stall(stall_ms, now)
         batch = _Batch()
         match event:

@@ -161,9 +161,15 @@ class Attendance:
         self._short_of_votes = {g for g in self._short_of_votes if not roster.is_dead(g)}
 
     def note_stall(self, span_ms: int, now: Instant) -> None:
-        """Leave a stall of our own out of all silences, since beats may be waiting to be read."""
-        self._vouched_at = {g: at + span_ms for g, at in self._vouched_at.items()}
-        self._started = now
+        """Leave a stall of our own out of all silences, since beats may be waiting to be read.
+
+        A brief one is left out only of the gaps. It must not put off the end of a lease for good.
+        """
+        for seat in self._seats.values():
+            seat.heard_at += span_ms
+        if span_ms >= self._knobs.unreachable_after_ms:
+            self._vouched_at = {g: at + span_ms for g, at in self._vouched_at.items()}
+            self._started = now
 
     def note_beat(self, gateway: NodeId, beat: Beat, now: Instant, late_ms: int = 0) -> None:
         """Record a beat that is `late_ms` old. It may end an outage, or show that one goes on."""

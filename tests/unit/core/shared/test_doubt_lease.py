@@ -140,6 +140,19 @@ def test_a_minute_without_an_outage_heals_no_sick_gateway_that_alone_was_late(
     assert attendance.vouch(G0, 99_000) != stays_out
 
 
+@pytest.mark.parametrize("is_our_stall", [False, True])
+def test_a_worker_that_keeps_stalling_holds_that_against_no_gateway(is_our_stall):
+    """The gap does not look shared, as in a zone that has no third machine left."""
+    attendance = witness(zone())
+    for second in range(0, 30, 3):
+        if is_our_stall:
+            attendance.note_stall(2_000, 1_000 * second)
+        for gateway in reversed(GATEWAYS):
+            for at_ms in (0,) if gateway == G0 else (-2_000, -1_000, 0):
+                attendance.note_beat(gateway, Beat(0, []), 1_000 * second + at_ms)
+    assert attendance.is_unsteady(G0, 27_000) != is_our_stall
+
+
 def test_nobody_vouches_for_a_replaced_gateway_or_for_an_unlisted_one():
     attendance = witness(zone().started("a/g0/2", "y"))
     assert [attendance.vouch(one, 0) for one in (G0, "a/g1/2", G1)] == [False, False, True]
