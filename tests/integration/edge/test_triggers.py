@@ -74,7 +74,7 @@ async def test_a_bad_call_gets_an_error_that_names_its_cause():
             ("/seat", {}, "a user, a room or both"),
             ("/seat", {"user": None, "room": "table"}, "user"),
             ("/seat", {"user": "eve", "after": "1s"}, "after is 1 s"),
-            ("/seat", {"user": "eve", "after": "2h"}, "after is 7200 s"),
+            ("/seat", {"user": "eve", "after": "31d"}, "after is 2678400 s"),
             ("/seat", {"user": "eve", "after": "15"}, "after"),
             ("/seat", {"user": "eve", "after_s": 15}, "after_s"),
             ("/a%1Fb", {"user": "eve"}, "the trigger's id"),
