@@ -474,6 +474,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: The number of replicas per shard: 2 by default, or 1 on a single node.
     replicas: int = _DERIVED
     gateways: int = _DERIVED
+    #: If not 0, the zone is a *pool*: each of its machines runs this many nodes, and `nodes`
+    #: follows the machines. The gateways of a machine also share `pool_port`.
+    nodes_per_machine: int = 0
     #: The address at which gateways serve clients. They use `port`, `port` + 1, ...
     host: str = "127.0.0.1"
     port: int = 4000
@@ -565,6 +568,16 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             if getattr(self, name) is _DERIVED:
                 msgspec.structs.force_setattr(self, name, default)
 
+    @property
+    def pool_port(self) -> int | None:
+        """In a pool: the port at which each machine serves clients, the one below `port`."""
+        return self.port - 1 if self.nodes_per_machine else None
+
+    @property
+    def pool_metrics_port(self) -> int | None:
+        """In a pool: the port with the metrics of a whole machine, the one below `metrics_port`."""
+        return self.metrics_port - 1 if self.nodes_per_machine and self.metrics_port else None
+
     def check(self) -> ClusterConfig:
         """Validate the configuration and return it.
 
@@ -605,12 +618,26 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             )
         for text in self.proxies:
             parse_network("proxies", text)
+        self._check_pool()
         self._check_links()
         self._check_labels()
         self._check_logs()
         self.knobs.check()
         self.limits.check()
         return self
+
+    def _check_pool(self) -> None:
+        if self.nodes_per_machine < 0:
+            raise ConfigError("nodes_per_machine", self.nodes_per_machine, "must be 0 or more")
+        if self.nodes_per_machine and not self.nodes:
+            raise ConfigError(
+                "nodes_per_machine",
+                self.nodes_per_machine,
+                "cannot be combined with workers or gateways",
+            )
+        for name, below in (("port", self.pool_port), ("metrics_port", self.pool_metrics_port)):
+            if below == 0:
+                raise ConfigError(name, 1, "must leave room for the pool's port below it")
 
     def _check_labels(self) -> None:
         word = r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"

@@ -243,6 +243,8 @@ class Directory(Portable, frozen=True):
     ray_nodes: dict[str, str] = msgspec.field(default_factory=dict)
     #: {machine of a worker: its rack, if it names one}, also while the machine is silent.
     racks: dict[str, str] = msgspec.field(default_factory=dict)
+    #: {machine that gets no node: why one could not start there}.
+    avoided: dict[str, str] = msgspec.field(default_factory=dict)
 
     def seat_names(self) -> list[NodeName]:
         """Return the names of all seats, workers first."""

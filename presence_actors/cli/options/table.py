@@ -248,6 +248,10 @@ OPTIONS: Final = (
     _count("nodes", "Number of processes that each serve clients and store replicas; default 2."),
     _count("workers", "Instead of nodes: number of processes that only store replicas; default 2."),
     _count("gateways", "Instead of nodes: number of processes that only serve clients; default 2."),
+    _count(
+        "nodes_per_machine",
+        "Instead of nodes: run this many on each machine, behind the port below --port.",
+    ),
     Option("shards", NUMBER, "Number of shards."),
     _count("replicas", "Number of replicas per shard; default 2, or 1 on a single node."),
     Option("machine_label", TEXT, "Use only the machines with this label of Ray, KEY=VALUE."),
