@@ -82,6 +82,7 @@ __all__ = [
     "SaveAnswered",
     "ServerSent",
     "SessionEvent",
+    "ShedRequested",
     "TokenRenewed",
     "Worker",
     "WorkerEvent",
@@ -339,6 +340,16 @@ class DrainRequested(msgspec.Struct, frozen=True, tag=True):
     pause_ms: int = 0
 
 
+class ShedRequested(msgspec.Struct, frozen=True, tag=True):
+    """The gateway was asked to move some clients, unnoticed by subscribers. It stays open."""
+
+    clients: int
+    #: The period over which they leave. Those not found by then stay.
+    spread_ms: int
+    #: The URLs that the clients are to try first, in turns.
+    to: list[str] = []
+
+
 class ClientTurnedAway(msgspec.Struct, frozen=True, tag=True):
     """The driver has refused a client, or has kept one waiting until it gave up."""
 
@@ -373,6 +384,7 @@ GatewayEvent = (
     | ActRequested
     | DrainRequested
     | DrainCancelled
+    | ShedRequested
     | LeaseRenewed
     | ClientTurnedAway
     | MessagesReceived

@@ -15,6 +15,7 @@ from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, Seat
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
+from presence_actors.core.events import ShedRequested
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.edge.auth.tokens import TokenVerifier
@@ -109,6 +110,10 @@ class HostedGateway(HostedSeat):
     def end_drain(self) -> None:
         """Accept clients again."""
         self._driver.end_drain()
+
+    def shed(self, clients: int, spread_ms: int, to: Sequence[str]) -> None:
+        """Move some clients to these URLs over `spread_ms`, and go on accepting others."""
+        self._driver.host.post(ShedRequested(clients, spread_ms, list(to)))
 
     def describe(self) -> Description:
         """Return the description, with the gateways that the supervisor may take off the roster."""

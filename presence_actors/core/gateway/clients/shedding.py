@@ -1,0 +1,98 @@
+"""Sends some clients to emptier gateways, and picks only those who will resume unseen.
+
+Those are clients of our own protocol. A guest stays: whether it returns, and states its presence
+again, is up to its app and to whether its page is hidden. So does an event stream, whose reader may
+not reconnect, or may have a stale token in its URL.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from presence_actors.core.effects import Deliver
+from presence_actors.core.events import ShedRequested
+from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.clients.lifecycle import Connections
+from presence_actors.core.gateway.sessions.session import Announcement
+from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.ids import ConnectionId
+from presence_actors.core.limits import DUE_AT_ONCE
+from presence_actors.core.shared.lease import Timer
+from presence_actors.core.vocabulary import CloseCode, Goaway
+
+__all__ = ["Shedding"]
+
+_REASON: Final = "another gateway has more room"
+_STEP_MS: Final = 100
+#: The most connections to look at in one step.
+_LOOKS_MAX: Final = 10 * DUE_AT_ONCE
+
+
+class Shedding:
+    """Carries out the latest order, as far as it finds clients in time."""
+
+    def __init__(self, gateway: GatewayState, connections: Connections) -> None:
+        self._gateway = gateway
+        self._connections = connections
+        self.timer = Timer()
+        self._order = ShedRequested(0, 0)
+        self._began = gateway.now.instant
+        self._sent = 0
+        #: Oldest first, so that a client who has just moved is the last to move again.
+        self._candidates: deque[ConnectionId] = deque()
+
+    def on_shed(self, order: ShedRequested) -> None:
+        """Replace the order."""
+        self._order, self._began, self._sent = order, self._gateway.now.instant, 0
+        self._candidates = deque(self._connections.by_id)
+        self.timer.wake()
+
+    def run_due(self) -> None:
+        """Send away the clients of one step. Any trouble of the gateway ends the order."""
+        gateway, connections, order = self._gateway, self._connections, self._order
+        elapsed_ms, spread_ms = gateway.now.instant - self._began, max(_STEP_MS, order.spread_ms)
+        is_closed = connections.drain.reason is not None or connections.has_lapsed
+        if is_closed or gateway.upstreams.health.has_silence or elapsed_ms >= spread_ms:
+            self._candidates.clear()
+        due = min(order.clients, -(-order.clients * (elapsed_ms + _STEP_MS) // spread_ms))
+        due = min(due, self._sent + DUE_AT_ONCE)
+        for _ in range(min(len(self._candidates), _LOOKS_MAX)):
+            if self._sent >= due:
+                break
+            connection = connections.by_id.get(self._candidates.popleft())
+            if connection is None or connection.hello_at is None:
+                continue
+            if self._can_resume(connection):
+                self._send_away(connection.id)
+            else:
+                self._candidates.append(connection.id)
+        if self._candidates and self._sent < order.clients:
+            self.timer.wake(gateway.after(_STEP_MS))
+        else:
+            self._candidates.clear()
+
+    def _can_resume(self, connection: Connection) -> bool:
+        """Return whether the client is there, will read the `goaway` at once, and has a token.
+
+        A device in a tunnel has the rest of its lease to come out. A close would shorten that.
+        """
+        gateway, connections, knobs = self._gateway, self._connections, self._gateway.knobs
+        session = connections.session_of(connection)
+        silent_ms = gateway.now.instant - connections.heartbeats.last_frame_at(connection)
+        expiry = connections.tokens.expiry_of(connection.id)
+        return (
+            session is not None
+            and session.announcement is Announcement.SURE
+            and silent_ms <= knobs.heartbeat_ms // 3
+            and not connections.slow_readers.is_paused(connection.id)
+            and (expiry is None or expiry > gateway.after(knobs.grace_connection_ms))
+        )
+
+    def _send_away(self, connection_id: ConnectionId) -> None:
+        to = self._order.to
+        urls = [to[self._sent % len(to)]] if to else []
+        self._sent += 1
+        goaway = Goaway(reason=_REASON, gateways=urls)
+        self._gateway.effects.append(Deliver([connection_id], goaway))
+        self._connections.close(connection_id, CloseCode.DRAIN, _REASON)
