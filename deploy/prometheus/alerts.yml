@@ -201,8 +201,17 @@ groups:
   # Problems that show only from outside, or only over time.
   - name: presence-trends
     rules:
+      # Prometheus keeps the last list of a source that is lost, so a target may be long gone. It
+      # is excused if its gateway answers elsewhere, or if a scrape of its zone names no gateway
+      # whose own series are missing.
       - alert: PresenceGatewayUnreachable
-        expr: up{job="presence"} == 0
+        expr: |-
+          label_replace(up{job="presence"} == 0, "zone", "$1", "gateway", "(.+)/.+|")
+          unless on (gateway) up{job="presence", gateway!=""} == 1
+          unless on (zone) label_replace(
+            presence_shards
+            unless on (instance) (presence_seat_up{seat=~"g.+"} unless on (zone, seat) presence_shards),
+            "zone", "$1", "gateway", "(.+)/.+|")
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -221,6 +230,29 @@ groups:
           description: >-
             No address in http_sd_configs has answered since Prometheus started. Run `presence
             status`, which shows the metrics addresses.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceOfflineUncertain
+        expr: max by (zone) (presence_offline_uncertain_ratio) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: An offline in zone {{ $labels.zone }} is not certain
+          description: >-
+            A server is silent or a shard is out, so absent users have a mark, and their triggers
+            wait. `presence status` names the cause.
+          runbook: docs/semantics.md#certain-and-uncertain-statuses
+
+      - alert: PresenceProcessLacksCpu
+        expr: max by (zone, process) (rate(presence_process_cpu_wait_seconds_total[2m])) > 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.process }} of zone {{ $labels.zone }} lacks CPU
+          description: >-
+            The process waits for a core over 20 % of the time, however little it uses. Move other
+            work off its machine, or raise its CPU quota if it is throttled.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceProcessRestarting
@@ -252,8 +284,8 @@ groups:
           summary: >-
             {{ $labels.process }} of zone {{ $labels.zone }} nearly fills its core
           description: >-
-            The process uses over 80 % of a core, and serves on one thread. Add capacity with
-            `presence scale`.
+            The process uses over 80 % of a core, and serves on one thread. Add a machine to a
+            pool, or run `presence scale`.
           runbook: docs/monitoring.md#alerts
 
       - alert: PresenceGatewayNearlyFull

@@ -11,7 +11,8 @@ scrape_configs:
   # The alerts expect this job name.
   - job_name: presence
     # Each gateway lists all gateways of its zone, so the targets follow `presence scale`.
-    # Name two gateways of each zone. Prometheus scrapes a target once, however often it is listed.
+    # Name two gateways of each zone, on machines that stay or behind a name that follows them.
+    # Prometheus scrapes a target once, however often it is listed.
     http_sd_configs:
       - url: http://127.0.0.1:9480/targets
         refresh_interval: 30s

@@ -394,6 +394,12 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     folders: dict[str, FolderSpace] = {}
     #: {path: `judged_mode`} of the files with keys that exist on the machine.
     key_files: dict[str, int] = {}
+    #: Whether the data folder lies where Ray or the system deletes files.
+    has_temporary_data: bool = False
+    niceness: int = 0
+    oom_score_adj: int = 0
+    #: Whether the variables that it has inherited leave Ray's memory monitor on.
+    has_memory_monitor: bool = False
 
 
 class Signals(msgspec.Struct, frozen=True, kw_only=True):
@@ -415,6 +421,8 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     connections_max: int | None = None
     #: Gateways: the cause for each source of public keys that has given none.
     missing_keys: list[str] = []
+    #: The share of the last minute in which the process waited for a core.
+    cpu_wait_share: float = 0.0
     #: None until the first measurement has finished.
     environment: Environment | None = None
 
@@ -425,6 +433,9 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     #: When the process started, in Unix milliseconds.
     started: int = 0
     cpu_ms: int = 0
+    #: How long it has waited for a core, and a quota has stopped its group. None if unknown.
+    cpu_wait_ms: int | None = None
+    throttled_ms: int | None = None
     memory_bytes: int = 0
     #: The counters of a worker's replicas, summed over all replicas that it ever had.
     totals: dict[str, int] = {}

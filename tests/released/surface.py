@@ -168,14 +168,19 @@ def metric_families():
     zone = Zone()
     zone.change(
         "a/w0",
-        usage=Usage(),
+        usage=Usage(cpu_wait_ms=1, throttled_ms=1),
         links=[replace(link("a/w1"), rtt_ms=1)],
         disk=SimpleNamespace(trouble=None, size_bytes=1),
         certificate=SimpleNamespace(expires=1),
     )
     zone.change("a/g0", "view", zones=[ZoneView("b", 1, 1, silent=False)])
     measures = GatewayMeasures(
-        users=1, changes=1, slow_readers=1, unacknowledged=1, delays={"a": Histogram()}
+        users=1,
+        changes=1,
+        slow_readers=1,
+        unacknowledged=1,
+        uncertain_share=0,
+        delays={"a": Histogram()},
     )
     driver = SimpleNamespace(
         connections=1,

@@ -139,6 +139,8 @@ def notes_of(survey: Survey) -> list[str]:
             f"files were left on {listed(gone)}, and are merged if they return; to forget a "
             f"machine: {command_for(survey.zone, f'remove-machine {gone[0]}')}"
         )
+    for machine, reason in sorted(directory.avoided.items()):
+        notes.append(f"machine {machine} gets no node, because none can start there: {reason}")
     if wait := restart_wait(survey.answers().values()):
         notes.append(wait)
     return notes

@@ -40,6 +40,10 @@ METRICS: Final = {
     "build_info": "The versions that the process runs.",
     "process_start_time_seconds": "When the process started, in Unix time.",
     "process_cpu_seconds_total": "CPU time of the process.",
+    "process_cpu_wait_seconds_total": "Time in which the process had work, but no core. Linux "
+    "only.",
+    "process_cpu_throttled_seconds_total": "Time for which a CPU quota has stopped the process's "
+    "control group, summed over cores. Linux only.",
     "process_resident_memory_bytes": "Memory of the process.",
     # Every seat.
     "seat_ready": "Whether the worker is synced, or the gateway takes clients.",
@@ -61,6 +65,7 @@ METRICS: Final = {
     "connections_max": "The most connections that the gateway accepts.",
     "subscriptions": "Subscriptions to rooms and users.",
     "draining": "Whether the gateway is draining or drained.",
+    "offline_uncertain_ratio": "Share of the shards for whose users no `offline` is certain.",
     "connects_total": "Connections opened.",
     "heartbeats_total": "Heartbeats received.",
     "changes_total": "Entries that the gateway's sessions have added, changed or ended. A session "
@@ -206,6 +211,7 @@ def of_edge(
     read = _at_seat(name)
     yield read("users", measures.users)
     yield read("changes_total", measures.changes)
+    yield read("offline_uncertain_ratio", measures.uncertain_share)
     yield read("connections", driver.connections)
     yield read("connections_max", driver.limits.connections_max)
     yield read("connects_total", driver.counts["opened"])
@@ -236,6 +242,10 @@ def _of_process(inspection: Inspection) -> Iterator[Reading]:
         yield read("process_start_time_seconds", inspection.usage.started / 1_000)
         yield read("process_cpu_seconds_total", inspection.usage.cpu_ms / 1_000)
         yield read("process_resident_memory_bytes", inspection.usage.memory_bytes)
+        if inspection.usage.cpu_wait_ms is not None:
+            yield read("process_cpu_wait_seconds_total", inspection.usage.cpu_wait_ms / 1_000)
+        if inspection.usage.throttled_ms is not None:
+            yield read("process_cpu_throttled_seconds_total", inspection.usage.throttled_ms / 1_000)
     if inspection.signals is not None and (runs := inspection.signals.environment) is not None:
         yield read("build_info", 1, version=runs.release, ray=runs.ray, python=runs.python)
 

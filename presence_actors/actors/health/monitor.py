@@ -34,6 +34,7 @@ from presence_actors.actors.directory import (
     is_worker,
     seats_of,
 )
+from presence_actors.actors.health.scheduling import cpu_wait_ms, oom_score_adj, throttled_ms
 from presence_actors.actors.health.survey import (
     TIMEOUT_SECONDS,
     Survey,
@@ -66,10 +67,13 @@ _SEATS_READ_MAX: Final = 32
 _SEATS_PER_TURN: Final = 16
 _ENVIRONMENT_SECONDS: Final = 20.0
 _START_SECONDS: Final = 0.5
+#: The span of `Signals.cpu_wait_share`.
+_CPU_WAIT_MS: Final = 60_000
 _SUBJECT: Final = "clock"
 _BACKLOG_FILE: Final = Path("/proc/sys/net/core/somaxconn")
 #: Inside a container, this folder describes the container's own control group.
 _CONTROL_GROUP: Final = Path("/sys/fs/cgroup")
+_TEMPORARY: Final = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108  # nothing is written there
 
 
 class _Time(msgspec.Struct, frozen=True):
@@ -122,6 +126,8 @@ class HealthMonitor:
         self._turn = 0
         #: The counters at each of the latest rounds, oldest first.
         self._counted: deque[Mapping[str, int]] = deque([{}], maxlen=RECENT_MS // _ROUND_MS)
+        #: (instant, `cpu_wait_ms`) at each of the latest rounds, oldest first.
+        self._waited: deque[tuple[Instant, int]] = deque(maxlen=_CPU_WAIT_MS // _ROUND_MS + 1)
         self._environment: Environment | None = None
         #: (kind, name) of everything that the log has called silent or off, and not yet back.
         self._logged: set[tuple[str, str]] = set()
@@ -139,8 +145,16 @@ class HealthMonitor:
             ray_silent_ms=0 if ray is None else ray.ray_silent_ms(now.instant),
             ray_has_token=ray is not None and ray.has_token,
             supervisor_silent_ms=0 if ray is None else ray.supervisor_silent_ms(now.instant),
+            cpu_wait_share=self._cpu_wait_share(),
             environment=self._environment,
         )
+
+    def _cpu_wait_share(self) -> float:
+        """Divide by a whole span, so that a slow start alone is no lack of CPU."""
+        if not self._waited:
+            return 0.0
+        (began, before_ms), (ended, after_ms) = self._waited[0], self._waited[-1]
+        return (after_ms - before_ms) / max(ended - began, _CPU_WAIT_MS)
 
     async def survey(self, *, digests: bool = False, timeout_s: float = TIMEOUT_SECONDS) -> Survey:
         """Ask all seats of the zone for their inspections."""
@@ -169,6 +183,8 @@ class HealthMonitor:
     async def run_round(self) -> None:
         """Sample the counters, read the peers' clocks, and log what has changed."""
         self._counted.append(dict(self.counters()))
+        if (waited_ms := cpu_wait_ms()) is not None:
+            self._waited.append((self._clock.now().instant, waited_ms))
         directory = self._directory()
         for zone in self.zones():
             if zone.zone not in directory.retired:
@@ -362,6 +378,8 @@ class UsageMeter:
         return Usage(
             started=self._started,
             cpu_ms=time.process_time_ns() // 1_000_000,
+            cpu_wait_ms=cpu_wait_ms(),
+            throttled_ms=throttled_ms(),
             memory_bytes=_memory_bytes(),
             totals=dict(self._totals),
         )
@@ -406,6 +424,18 @@ def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = (
         memory_total_bytes=total_bytes,
         folders={purpose: _space(path) for purpose, path in folders.items()},
         key_files=modes_of(key_files),
+        has_temporary_data="data" in folders and is_temporary(Path(folders["data"])),
+        niceness=os.getpriority(os.PRIO_PROCESS, 0),
+        oom_score_adj=oom_score_adj(),
+        has_memory_monitor=os.environ.get("RAY_memory_monitor_refresh_ms") != "0",  # noqa: SIM112
+    )
+
+
+def is_temporary(folder: Path, roots: Iterable[str] = _TEMPORARY) -> bool:
+    """Return whether a folder is in a temporary one of the system, or in Ray's."""
+    real, temporary = folder.resolve(), {Path(root).resolve() for root in roots}
+    return any(
+        one in temporary or os.path.lexists(one / "session_latest") for one in (real, *real.parents)
     )
 
 

@@ -21,7 +21,13 @@ from urllib.parse import urlsplit
 import msgspec
 import psutil
 
-from presence_actors.actors.directory import Environment, FolderSpace, Inspection, seat_of
+from presence_actors.actors.directory import (
+    Environment,
+    FolderSpace,
+    Inspection,
+    Signals,
+    seat_of,
+)
 from presence_actors.actors.health.diagnosis import (
     TroubleKind,
     diagnose,
@@ -56,6 +62,12 @@ _FREE_SHARE_LOW: Final = 0.1
 _DESCRIPTORS_LOW: Final = 10_000
 #: The backlog that gateways ask for.
 _BACKLOG: Final = 4_096
+#: As in the alert `PresenceProcessLacksCpu`.
+_CPU_WAIT_SHARE_HIGH: Final = 0.2
+#: From here on, the kernel kills a small process before one that has half of the memory.
+_OOM_SCORE_HIGH: Final = 500
+#: Where Ray unpacks the folder of a job. It sets the permissions there, and not the operator.
+_UPLOADED: Final = "/runtime_resources/working_dir_files/"
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _AREAS: Final = {
     TroubleKind.CLOCK_OFF: "clocks",
@@ -110,6 +122,7 @@ def check_survey(survey: Survey, own: Environment) -> list[Check]:
             environments[survey.process_of(name)] = environment
             checks += _machine(inspection.description.host, environment)
             checks += _other_zones(survey.zone, inspection.description.host, environment)
+            checks += _neighbours(inspection.description.host, inspection.signals, environment)
     checks += [*_webhook(survey), *_layout(survey), *_connections(survey)]
     checks += _versions(survey, environments, own)
     return _once_for_each_subject(checks)
@@ -223,8 +236,18 @@ def _certificates(survey: Survey) -> Iterator[Check]:
 def _machine(host: str, environment: Environment) -> Iterator[Check]:
     for purpose, folder in environment.folders.items():
         yield _folder(f"the {purpose} folder {folder.path} on {host}", folder)
+    if environment.has_temporary_data:
+        text = (
+            f"the data folder {environment.folders['data'].path} on {host} is in a temporary "
+            "folder, where Ray or the system may delete the records; choose another with --data"
+        )
+        yield Check("files", Level.WARNING, text)
     for path, mode in environment.key_files.items():
-        yield privacy_check(path, mode, where=f" on {host}")
+        if _UPLOADED in path:
+            name = path.rpartition("/")[2]
+            yield Check("files", Level.OK, f"{name} came with a job, so Ray's users can read it")
+        else:
+            yield privacy_check(path, mode, where=f" on {host}")
     free, total = environment.memory_free_bytes, environment.memory_total_bytes
     yield _limit(
         f"the memory of {host} has {_size(free)} of {_size(total)} free",
@@ -240,6 +263,37 @@ def _machine(host: str, environment: Environment) -> Iterator[Check]:
             f"{backlog} connections may wait at a port of {host}",
             f"run: sysctl net.core.somaxconn={_BACKLOG}" if backlog < _BACKLOG else None,
         )
+
+
+def _neighbours(host: str, signals: Signals, environment: Environment) -> Iterator[Check]:
+    """Check what other work on a machine can take from a process."""
+    share = signals.cpu_wait_share
+    yield _limit(
+        f"a process on {host} has waited for a core for {share:.0%} of the last minute",
+        "it lacks CPU, so move other work away, raise its CPU quota, or add a machine"
+        if share > _CPU_WAIT_SHARE_HIGH
+        else None,
+    )
+    if environment.niceness > 0:
+        yield _limit(
+            f"a process on {host} runs with niceness {environment.niceness}, so other work gets "
+            "the cores first",
+            "start Ray with RAY_worker_niceness=0, and without nice"
+            if signals.ray_address
+            else "start it without nice",
+        )
+    if environment.oom_score_adj >= _OOM_SCORE_HIGH:
+        yield _limit(
+            f"a process on {host} runs with oom_score_adj {environment.oom_score_adj}, so the "
+            "kernel kills it early when memory runs out",
+            "lower that of its service, or request as much memory for its pod as it may use",
+        )
+    if signals.ray_address and environment.has_memory_monitor:
+        text = (
+            f"Ray's memory monitor is on at {host}: when memory runs out, it kills retriable work "
+            "first, then tasks, and then actors such as ours, the newest first"
+        )
+        yield Check("limits", Level.OK, text)
 
 
 def _other_zones(zone: str, host: str, environment: Environment) -> Iterator[Check]:

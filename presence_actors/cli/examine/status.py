@@ -69,11 +69,11 @@ def status(
         _out.print(verdict_of(survey, len(troubles)))
     for trouble in troubles:
         (_err if as_json else _out).print(f"trouble: {clean(trouble.text)}", style="red")
+    for note in notes_of(survey):
+        (_err if as_json else _out).print(f"note: {clean(note)}", style="yellow")
     if as_json:
         print_json(survey.by_long_name())
     else:
-        for note in notes_of(survey):
-            _out.print(f"note: {clean(note)}", style="yellow")
         for table in tables_of(survey):
             _out.print(table)
     if troubles:

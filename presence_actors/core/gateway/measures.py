@@ -21,5 +21,7 @@ class GatewayMeasures(msgspec.Struct, frozen=True, kw_only=True):
     slow_readers: int
     #: Changed entries that no replica has acknowledged.
     unacknowledged: int
+    #: The share of shards for whose users no `offline` is certain.
+    uncertain_share: float
     #: From a change's stamp to its frame for subscribers, by the zone of the change.
     delays: dict[ZoneId, Histogram]

@@ -140,6 +140,22 @@ def test_status_answers_without_importing_ray(zone: Zone) -> None:
     assert all(word in result.stdout for word in ("worker-1", "2/2", zone.urls[1]))
 
 
+def test_an_avoided_machine_is_named_and_leaves_the_zone_healthy(zone: Zone) -> None:
+    def avoid() -> None:
+        for seat in zone.seats.values():
+            old = seat.directory()
+            avoided = {"10.0.0.7": "no package"}
+            seat.set_directory(replace(old, version=old.version + 1, avoided=avoided))
+
+    zone.call(avoid)
+    plain, as_json = zone.run("status"), zone.run("status", "--json")
+    assert (plain.returncode, as_json.returncode) == (0, 0)
+    assert plain.stdout.startswith("zone a is healthy")
+    assert len(json.loads(as_json.stdout)) == 4
+    for text in (plain.stdout, as_json.stderr):
+        assert "note: machine 10.0.0.7 gets no node, because none can start there: no pa" in text
+
+
 def test_a_gateway_without_public_keys_is_a_trouble(zone: Zone, tmp_path: Path) -> None:
     cache = KeyCache("idp_jwks", str(tmp_path / "keys"))
     zone.seats["a/g1"]._driver.verifier._caches.append(cache)
@@ -169,7 +185,8 @@ def test_a_gateway_that_is_full_or_drains_still_answers(zone: Zone) -> None:
     driver.limits = replace(driver.limits, connections_max=0)
     zone.call(lambda: zone.seats["a/g1"].drain(0))
     for url in zone.urls:
-        (line,) = zone.run("status", "--json", "--url", url).stderr.splitlines()
+        line, note = zone.run("status", "--json", "--url", url).stderr.splitlines()
+        assert note.startswith("note: gateway-1 is drained")
         assert line.startswith("trouble: gateway-0 refuses clients: this gateway has 0 connections")
     doctor = zone.run("doctor")
     assert doctor.returncode == 1

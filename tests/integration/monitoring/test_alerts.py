@@ -271,6 +271,7 @@ def test_a_worker_that_hangs(zones: Zones) -> None:
 def test_a_silent_zone(zones: Zones) -> None:
     with zones.quiet_around("PresenceZoneSilent"), injected(zones, "cut", "a", "b"):
         zones.fires("PresenceZoneSilent", "Zone b is silent to zone a")
+        zones.fires("PresenceOfflineUncertain", "An offline in zone a is not certain")
         zones.says("zone b is silent for .* unreachable: a cut is injected")
 
 

@@ -33,6 +33,26 @@ def test_the_rules_fire_after_their_real_durations() -> None:
     promtool("test", "rules", Path(__file__).with_name("rule_cases.yml"))
 
 
+def test_the_alert_of_each_trouble_ends_with_it(tmp_path: Path) -> None:
+    series = [{"series": 'up{job="presence"}', "values": "1x25"}]
+    for kind in TroubleKind:
+        name = f'presence_trouble{{zone="a", kind="{kind}"'
+        series += [
+            {"series": name + "}", "values": "0x25"},
+            {"series": name + ', subject="node-1"}', "values": "1x20 stale"},
+        ]
+    firing = 'count(ALERTS{alertstate="firing"}) or vector(0)'
+    counts = [
+        {"expr": firing, "eval_time": at, "exp_samples": [{"labels": "{}", "value": count}]}
+        for at, count in (("20m", len(TroubleKind)), ("21m", 0))
+    ]
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": counts}
+    (tmp_path / "end.yml").write_text(
+        yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [case]})
+    )
+    promtool("test", "rules", tmp_path / "end.yml")
+
+
 def test_each_kind_of_trouble_has_one_alert() -> None:
     kinds = re.findall(r'presence_trouble\{kind="(\w+)"\}', ALERTS.read_text())
     assert sorted(kinds) == sorted(TroubleKind)
@@ -94,13 +114,20 @@ def test_the_top_row_is_not_green_once_all_gateways_are_dead(tmp_path: Path) -> 
             # A panel without data has the colour of the first step.
             assert panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"] != "green"
     (query,) = dashboard_queries(zone="a")["Gateways up"]
-    scrapes = {"a/g0": "1 0 0 stale", "a/g1": "1 1 0 stale", "b/g0": "1 1 1 1"}
+    # At first, a lost source still lists a/g2, which the zone no longer has.
+    scrapes = {"a/g0": "1 0 0 stale", "a/g1": "1 1 0 stale", "a/g2": "0 stale", "b/g0": "1 1 1 1"}
+    answers = {
+        'presence_shards{gateway="a/g0", instance="0", zone="a", seat="g0"}': "4 stale",
+        'presence_shards{gateway="a/g1", instance="1", zone="a", seat="g1"}': "4 4 stale",
+        'presence_seat_up{gateway="a/g1", instance="1", zone="a", seat="g0"}': "1 0 stale",
+    }
     case = {
         "interval": "1m",
         "input_series": [
             {"series": f'up{{job="presence", gateway="{name}"}}', "values": values}
             for name, values in scrapes.items()
-        ],
+        ]
+        + [{"series": name, "values": values} for name, values in answers.items()],
         "promql_expr_test": [
             {"expr": query, "eval_time": f"{at}m", "exp_samples": [{"labels": "{}", "value": up}]}
             for at, up in enumerate([1, 0.5, 0, 0])

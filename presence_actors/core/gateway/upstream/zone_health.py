@@ -212,6 +212,14 @@ class ZoneHealth:
         return [one.health for one in self._upstreams if not one.health.reach.awaits_records]
 
     @property
+    def uncertain_share(self) -> float:
+        """The share of shards whose absent users get a marked `offline`, or `unknown`."""
+        if self.mark.since is not None:
+            return 1.0
+        shards = [one.health for one in self._upstreams]
+        return sum(one.mark is not None or not one.knows_absence for one in shards) / len(shards)
+
+    @property
     def shards_missing(self) -> int:
         """The number of shards without a synced replica, except those that await their records."""
         return sum(not one.is_current for one in self._open_shards())

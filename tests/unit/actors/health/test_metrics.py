@@ -62,6 +62,14 @@ def test_the_two_seats_of_a_node_are_one_process() -> None:
     assert cpu == [("node-0", 1.5), ("node-1", 1.5)]
 
 
+def test_only_a_process_that_knows_its_wait_for_a_core_reports_one() -> None:
+    zone = Zone(nodes=2)
+    zone.change("a/w0", usage=Usage(cpu_wait_ms=2_500, throttled_ms=500))
+    zone.change("a/w1", usage=Usage())
+    assert series(zone, "process_cpu_wait_seconds_total") == [(2.5,)]
+    assert series(zone, "process_cpu_throttled_seconds_total") == [(0.5,)]
+
+
 def test_more_shards_make_no_more_series_and_the_worst_lag_counts() -> None:
     zone = Zone()
     before = len(list(of_survey(zone.survey())))

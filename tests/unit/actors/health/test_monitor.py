@@ -144,3 +144,16 @@ def test_ray_is_silent_from_the_second_failed_probe_until_it_answers(caplog) -> 
     assert silences == [0, 0, 0, 4_000, 6_000, 0]
     assert caplog.messages == ["RaySilent address=head:6379", "RayBack address=head:6379"]
     assert contact.supervisor_silent_ms(clock.ms + 5) == 5
+
+
+def test_the_wait_for_a_core_is_that_of_the_last_minute(caplog, monkeypatch) -> None:
+    waited_ms = 50_000
+    monkeypatch.setattr("presence_actors.actors.health.monitor.cpu_wait_ms", lambda: waited_ms)
+    seats, shares = Seats(caplog), []
+    for wait_ms, rounds in ((0, 1), (1_000, 3), (1_000, 40), (0, 30)):
+        for _ in range(rounds):
+            waited_ms += wait_ms
+            seats.clocks["a/w0"].ms += 2_000
+            seats.round()
+        shares.append(seats.monitor.signals().cpu_wait_share)
+    assert shares == [0, 0.05, 0.5, 0]

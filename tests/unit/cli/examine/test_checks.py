@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.directory import FolderSpace, GatewayEntry
-from presence_actors.actors.health.monitor import measure_environment, memory
+from presence_actors.actors.health.monitor import is_temporary, measure_environment, memory
 from presence_actors.cli.examine.checks import check_survey
 from presence_actors.core.messages import Layout, Lease, Roster
 from presence_actors.links.certificates import CertificateInfo
@@ -52,6 +52,9 @@ def test_a_healthy_zone_passes_each_check_once_for_each_machine() -> None:
         ({"descriptors_max": 1_024}, "warning limits", "1024 files; start Ray after: ulimit"),
         ({"backlog_max": 128}, "warning limits", "sysctl net.core.somaxconn=4096"),
         ({"memory_free_bytes": 10**9}, "warning limits", "1.0 GB of 16.0 GB free"),
+        ({"niceness": 15}, "warning limits", "on 10.0.0.1 runs with niceness 15"),
+        ({"oom_score_adj": 1_000}, "warning limits", "on 10.0.0.1 runs with oom_score_adj 1000"),
+        ({"has_temporary_data": True}, "warning files", "/d on 10.0.0.1 is in a temporary folder"),
         ({"key_files": {"/k": 0o640}}, "failure files", "/k on 10.0.0.1; run: chmod 600 /k"),
         ({"folders": {"data": replace(DATA, free_bytes=5 * 10**8)}}, "warning files", "500 MB"),
         ({"folders": {"data": replace(DATA, free_bytes=0)}}, "failure files", "free some space"),
@@ -67,6 +70,49 @@ def test_each_flaw_of_an_environment_is_one_line(changes, start, words) -> None:
     line = only_finding(zone)
     assert line.startswith(start)
     assert words in line
+
+
+def test_a_process_that_waits_for_a_core_lacks_cpu() -> None:
+    zone = Zone()
+    zone.change("a/w0", "signals", cpu_wait_share=0.1)
+    zone.change("a/w1", "signals", cpu_wait_share=0.6)
+    assert "on 10.0.0.1 has waited for a core for 60% of the last minute" in only_finding(zone)
+
+
+def test_a_job_on_a_stock_ray_has_no_finding_and_hears_of_the_memory_monitor() -> None:
+    zone = Zone()
+    assert "memory monitor" not in str(lines(zone))
+    key = "/tmp/ray/session_1/runtime_resources/working_dir_files/_ray_pkg_1/jwt.key"  # noqa: S108
+    stock = replace(ENVIRONMENT, key_files={key: 0o644}, has_memory_monitor=True)
+    for name in zone.names:
+        zone.change(name, "signals", environment=stock)
+    zone.change("a/w1", "signals", ray_address="")
+    zone.change("a/g1", "signals", ray_address="")
+    found = lines(zone)
+    assert all(line.startswith("ok ") for line in found)
+    assert sum("memory monitor is on at" in line for line in found) == 1
+    assert sum("jwt.key came with a job" in line for line in found) == 1
+
+
+def test_an_avoided_machine_is_a_warning() -> None:
+    zone = Zone()
+    zone.directory = replace(zone.directory, avoided={"10.0.0.7": "it lacks the package"})
+    assert only_finding(zone) == (
+        "warning cluster machine 10.0.0.7 gets no node, because none can start there: it lacks "
+        "the package"
+    )
+
+
+def test_a_folder_is_temporary_below_that_of_the_system_or_of_ray(tmp_path) -> None:
+    for name in ("tmp", "ray", "tmp2"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "ray/session_latest").symlink_to("gone")
+    (tmp_path / "link").symlink_to("tmp")
+    names = ("tmp", "tmp/data", "link/data", "ray/session_1/data", "tmp2/data")
+    found = [is_temporary(tmp_path / name, [str(tmp_path / "tmp")]) for name in names]
+    assert found == [True, True, True, True, False]
+    assert measure_environment({"data": "/tmp"}).has_temporary_data  # noqa: S108
+    assert not measure_environment({"data": "/", "log": "/tmp"}).has_temporary_data  # noqa: S108
 
 
 def test_a_process_reports_the_zones_in_its_data_folder(tmp_path) -> None:

@@ -143,3 +143,18 @@ def test_the_rows_of_an_unsynced_replica_are_unreachable_at_once() -> None:
         stage.replica.says(entry("bob", topic="default/user:bob", holder=G1), reach=NOT_READY)
     )
     assert ("bob", "unreachable", True) in _shown(stage.ticks(), carol)
+
+
+def test_the_metric_of_doubt_follows_the_marks() -> None:
+    stage = Stage()
+    _watcher(stage)
+    assert stage.machine.measure().uncertain_share == 0
+    for reach, share in ((GATEWAY_SILENT, 1), (ALL_REACHABLE, 0)):
+        _reports(stage, reach)
+        assert stage.machine.measure().uncertain_share == 1
+        stage.passes(KNOBS.peer_silence_ms)
+        assert stage.machine.measure().uncertain_share == share
+    for replica in stage.replicas.values():
+        replica.is_there = False
+    stage.passes(KNOBS.peer_silence_ms + KNOBS.unreachable_after_ms + 1_000)
+    assert stage.machine.measure().uncertain_share == 1
