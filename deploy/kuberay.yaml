@@ -1,9 +1,9 @@
 # A presence cluster of three nodes on Kubernetes, for the KubeRay operator 1.7.
 # README.md in this folder has the commands, including those that make the secret and config maps.
 #
-# For another node, add a worker group, a volume claim, a line in nginx.conf and an index in preStop,
-# raise minAvailable, and run `presence scale`. Each node needs a host of its own.
-# To read metrics from another pod, open their ports in the network policy.
+# Each worker pod runs a node. For another, add a worker group and a volume claim, and raise
+# minAvailable. Each needs a host of its own.
+# To read metrics from another pod, open port 9479 in the network policy.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -50,7 +50,7 @@ spec:
               # After SIGTERM, Ray would wait 30 s for actors that never end by themselves.
               - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "0"}
             # KubeRay's own probes need Ray's dashboard agent, which the image lacks.
-            readinessProbe: &raylet {tcpSocket: {port: 6380}, periodSeconds: 2}
+            readinessProbe: {tcpSocket: {port: 6380}, periodSeconds: 2}
             livenessProbe: &raylet-alive {tcpSocket: {port: 6380}, initialDelaySeconds: 120}
             resources:
               requests: {cpu: 250m, memory: 1Gi}
@@ -93,28 +93,19 @@ spec:
                         - bash
                         - -c
                         - |
-                          for index in 0 1 2; do
+                          for index in {0..63}; do
                             if (: </dev/tcp/127.0.0.1/$((4000 + index))) 2>/dev/null; then
                               timeout -k 5 40 presence drain g$index --address auto &
                             fi
                           done
                           wait
-                readinessProbe: *raylet
+                readinessProbe: {httpGet: {path: /readyz, port: 3999}, periodSeconds: 2}
                 livenessProbe: *raylet-alive
                 resources:
                   requests: {cpu: "1", memory: 2Gi}
                   limits: {memory: 2Gi}
                 volumeMounts: [{name: data, mountPath: /data}]
-              - name: nginx
-                image: docker.io/library/nginx:1.28-alpine
-                securityContext: {<<: *unprivileged, runAsUser: 101}
-                readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2}
-                # Carries the clients' connections until the drain is over.
-                lifecycle: {preStop: {exec: {command: [sleep, "45"]}}}
-                volumeMounts: [{name: nginx, mountPath: /etc/nginx}]
-          volumes:
-            - &nginx {name: nginx, configMap: {name: presence-nginx}}
-            - {name: data, persistentVolumeClaim: {claimName: presence-0}}
+          volumes: [{name: data, persistentVolumeClaim: {claimName: presence-0}}]
     - <<: *group
       groupName: machine-1
       labels: {presence-machine: machine-1}
@@ -122,7 +113,7 @@ spec:
         metadata: *worker
         spec:
           <<: *pod
-          volumes: [*nginx, {name: data, persistentVolumeClaim: {claimName: presence-1}}]
+          volumes: [{name: data, persistentVolumeClaim: {claimName: presence-1}}]
     - <<: *group
       groupName: machine-2
       labels: {presence-machine: machine-2}
@@ -130,7 +121,7 @@ spec:
         metadata: *worker
         spec:
           <<: *pod
-          volumes: [*nginx, {name: data, persistentVolumeClaim: {claimName: presence-2}}]
+          volumes: [{name: data, persistentVolumeClaim: {claimName: presence-2}}]
 ---
 apiVersion: v1
 kind: List
@@ -169,8 +160,10 @@ spec:
             - |
               # Mounted files are readable by others, which presence refuses for a key.
               install -m 600 /etc/presence/* .
+              # The number of nodes follows the pods.
+              sed -i '/^nodes *=/d' presence.toml
               ray start --address=presence-head-svc:6379 --num-cpus=0 --object-store-memory=100000000
-              presence up --config presence.toml --address auto --machines 3 --timeout 10m
+              presence up --config presence.toml --address auto --nodes-per-machine 1 --machines 3 --timeout 10m
           envFrom: [{configMapRef: {name: presence-ray}}]
           env:
             - name: RAY_AUTH_TOKEN
@@ -199,53 +192,7 @@ metadata:
   name: presence
 spec:
   selector: {app: presence, role: worker}
-  ports: [{name: http, port: 80, targetPort: 8000}]
----
-# Each gateway has a port of its own and may run in any pod, while a service needs one port for all.
-# nginx therefore passes port 8000 to the gateways that run in its pod.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: presence-nginx
-data:
-  nginx.conf: |
-    error_log stderr crit;
-    # Without root, nginx can write only to /tmp.
-    pid /tmp/nginx.pid;
-    worker_rlimit_nofile 65536;
-    events { worker_connections 60000; }
-    http {
-        client_body_temp_path /tmp/client_body;
-        proxy_temp_path /tmp/proxy;
-        fastcgi_temp_path /tmp/fastcgi;
-        uwsgi_temp_path /tmp/uwsgi;
-        scgi_temp_path /tmp/scgi;
-        # Query strings may contain tokens.
-        access_log off;
-        # A gateway takes long URLs, and many permits in headers.
-        large_client_header_buffers 36 64k;
-        map $http_upgrade $connection_of_upgrade {
-            default upgrade;
-            ""      "";
-        }
-        upstream gateways {
-            server 127.0.0.1:4000 max_fails=0;
-            server 127.0.0.1:4001 max_fails=0;
-            server 127.0.0.1:4002 max_fails=0;
-        }
-        server {
-            listen 8000;
-            location / {
-                proxy_pass http://gateways;
-                proxy_http_version 1.1;
-                proxy_set_header Upgrade $http_upgrade;
-                proxy_set_header Connection $connection_of_upgrade;
-                proxy_set_header Host $http_host;
-                proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
-                proxy_read_timeout 75s;
-            }
-        }
-    }
+  ports: [{name: http, port: 80, targetPort: 3999}]
 ---
 # Stores the state of Ray's control service.
 apiVersion: apps/v1
@@ -295,4 +242,4 @@ spec:
   podSelector: {matchLabels: {app: presence}}
   ingress:
     - from: [{podSelector: {matchLabels: {app: presence}}}]
-    - ports: [{port: 8000}]
+    - ports: [{port: 3999}]

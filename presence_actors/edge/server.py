@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import resource
+import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import Final
+from http import HTTPStatus
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 import msgspec
@@ -34,17 +36,19 @@ from presence_actors.edge.sockets.listener import (
     listen,
 )
 from presence_actors.edge.sockets.picows_connection import PicowsSockets
+from presence_actors.edge.sockets.shared_port import SharedPort
 from presence_actors.edge.sockets.upgrades import FOREIGN_CLIENT, FOREIGN_HOST, Upgrades
 from presence_actors.edge.stock.broadcasts import Broadcasts
 from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoint
 from presence_actors.edge.stock.longpoll import LongPoll
+from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.http_headers import TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
 
-__all__ = ["EdgeServer", "Handler", "http_log"]
+__all__ = ["EdgeServer", "Handler", "Pool", "http_log"]
 
 _log = logging.getLogger(__name__)
 
@@ -61,6 +65,13 @@ _WITHOUT_USER_TOKEN: Final = ("/healthz", "/readyz", "/v1/status")
 _KEEP_ALIVE_S: Final = 75
 #: File descriptors reserved for peer links, files and the event loop.
 _DESCRIPTORS_RESERVED: Final = 200
+
+
+class Pool(NamedTuple):
+    """What the gateways of a machine have in common."""
+
+    port: int
+    siblings: Siblings
 
 
 class EdgeServer:
@@ -82,6 +93,7 @@ class EdgeServer:
         ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
         ask_slice: Asks a worker for a slice of the online users.
         gateway_urls: Returns the public URLs of the zone's gateways.
+        pool: In a pool, the port to listen on as well, while the gateway is ready.
 
     Raises:
         ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
@@ -105,6 +117,7 @@ class EdgeServer:
         ask_seats: AskSeats | None = None,
         ask_slice: AskSlice | None = None,
         gateway_urls: Callable[[], Iterable[str]] = tuple,
+        pool: Pool | None = None,
     ) -> None:
         if driver.verifier.is_open and not is_loopback(host):
             raise ConfigError(
@@ -116,6 +129,7 @@ class EdgeServer:
         self._driver = driver
         self._host = host
         self._port = port
+        self._pool = pool
         cors = CorsPolicy(check_origins(allowed_origins), gateway_urls)
         self._proxies = Proxies(proxies)
         self._lease_ms = lease_ms
@@ -138,7 +152,7 @@ class EdgeServer:
             upgrades=upgrades,
             phoenix=phoenix,
             supabase=SupabaseEndpoint(driver, upgrades, rooms),
-            longpoll=LongPoll(driver, phoenix, upgrades, cors),
+            longpoll=LongPoll(driver, phoenix, upgrades, cors, pool.siblings if pool else None),
             broadcasts=Broadcasts(api, cors),
             probes=Probes(api),
             status=status or StatusApi(),
@@ -147,6 +161,7 @@ class EdgeServer:
         self._library = sockets
         self._runner: web.AppRunner | None = None
         self._acceptor: Acceptor | None = None
+        self._shared: SharedPort | None = None
         self._router: PortRouter | None = None
         self._sockets: PicowsSockets | None = None
 
@@ -154,10 +169,18 @@ class EdgeServer:
         """Start listening and return the port.
 
         Raises:
-            UsageError: The port is in use, or the address does not belong to this machine.
+            UsageError: A port is in use, or the address does not belong to this machine.
         """
         ack_timeout_ms = max(self._lease_ms, GUEST_LEASE_MS_MIN)
+        if self._pool is not None:
+            self._shared = SharedPort(
+                self._host,
+                self._pool.port,
+                ack_timeout_ms=ack_timeout_ms,
+                is_ready=lambda: self._driver.unready is None,
+            )
         listener = listen(self._host, self._port, ack_timeout_ms=ack_timeout_ms)
+        port: int = listener.getsockname()[1]
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         limits = self._driver.limits
         self._driver.limits = msgspec.structs.replace(
@@ -171,6 +194,9 @@ class EdgeServer:
         application.on_response_prepare.extend(
             [_set_headers, self._endpoints.cors.add_headers, self._count_refusal]
         )
+        if self._pool is not None:
+            self._pool.siblings.port = port
+            application.on_response_prepare.append(self._end_keep_alive)
         self._runner = web.AppRunner(
             application,
             shutdown_timeout=limits.close_ms / 1_000 + 1,
@@ -180,20 +206,29 @@ class EdgeServer:
         )
         await self._runner.setup()
         await self._driver.verifier.start()
-        self._acceptor = Acceptor(
-            listener,
-            self._protocol_factory(self._runner),
+        accept: Callable[[socket.socket], Acceptor] = partial(
+            Acceptor,
+            protocol=self._protocol_factory(self._runner),
             per_turn=limits.accepts_per_turn,
             counts=self._driver.counts,
         )
+        self._acceptor = accept(listener)
         self._acceptor.start()
         self._driver.host.start()
-        port: int = listener.getsockname()[1]
+        if self._shared is not None:
+            self._shared.start(accept)
         _log.info("Listening host=%s port=%d", self._host, port)
         return port
 
+    def follow_readiness(self) -> None:
+        """Open or close the pool's port at once, after a change that the caller has made."""
+        if self._shared is not None:
+            self._shared.follow()
+
     async def stop(self, reason: str = "the gateway stops") -> None:
         """Stop accepting, send all clients elsewhere, and wait for their connections to close."""
+        if self._shared is not None:
+            self._shared.stop()
         if self._acceptor is not None:
             self._acceptor.close()
             self._acceptor = None
@@ -205,6 +240,8 @@ class EdgeServer:
         if self._runner is not None:
             await self._runner.cleanup()
             self._runner = None
+        if self._pool is not None:
+            await self._pool.siblings.close()
         await self._driver.verifier.stop()
 
     def _protocol_factory(self, runner: web.AppRunner) -> Callable[[], asyncio.BaseProtocol]:
@@ -253,6 +290,12 @@ class EdgeServer:
             if error.status < 400:  # noqa: PLR2004  # no error
                 raise
             return _http_failure(request, error)
+
+    async def _end_keep_alive(self, _request: web.Request, response: web.StreamResponse) -> None:
+        """Have the next request of a proxy reach a gateway of the machine that is ready."""
+        if self._driver.unready is not None and response.status != HTTPStatus.SWITCHING_PROTOCOLS:
+            response.force_close()
+            response.headers["Connection"] = "close"
 
     async def _count_refusal(self, request: web.Request, response: web.StreamResponse) -> None:
         if isinstance(response, ErrorResponse):

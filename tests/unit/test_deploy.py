@@ -8,6 +8,7 @@ import yaml
 
 from presence_actors import __version__
 from presence_actors.actors.local import local_ray
+from presence_actors.config import ClusterConfig
 from tests.project_files import ROOT, text_of
 
 DEPLOY = ROOT / "deploy"
@@ -49,15 +50,26 @@ def test_the_manifest_names_the_locked_ray_and_this_release() -> None:
         assert set(re.findall(r" presence:(\d\S+)", text)) == {__version__}
 
 
-def test_the_manifest_has_a_pod_a_volume_and_a_proxied_port_for_each_node() -> None:
+def test_the_manifest_has_a_volume_for_each_pod() -> None:
     cluster, claims, *_ = yaml.safe_load_all(MANIFEST)
     pods = [group["template"]["spec"] for group in cluster["spec"]["workerGroupSpecs"]]
     used = [pod["volumes"][-1]["persistentVolumeClaim"]["claimName"] for pod in pods]
     assert used == [claim["metadata"]["name"] for claim in claims["items"]]
     assert f"--machines {len(pods)} " in MANIFEST
-    ports = [int(port) for port in re.findall(r"server 127.0.0.1:(\d+)", MANIFEST)]
-    assert ports == [OPTIONS["port"] + index for index in range(OPTIONS["nodes"])]
-    assert len(ports) == len(pods)
+
+
+def test_the_service_the_probes_and_the_policy_use_the_port_of_the_pool() -> None:
+    documents = [*yaml.safe_load_all(MANIFEST)]
+    kinds = {
+        (one["kind"], one.get("metadata", {}).get("name")): one.get("spec") for one in documents
+    }
+    nodes = int(re.search(r"presence up .*--nodes-per-machine (\d+)", MANIFEST)[1])
+    port = ClusterConfig(nodes_per_machine=nodes, port=OPTIONS["port"]).pool_port
+    assert [one["targetPort"] for one in kinds["Service", "presence"]["ports"]] == [port]
+    assert kinds["NetworkPolicy", "presence"]["ingress"][-1] == {"ports": [{"port": port}]}
+    for group in kinds["RayCluster", "presence"]["workerGroupSpecs"]:
+        (container,) = group["template"]["spec"]["containers"]
+        assert container["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": port}
 
 
 def test_the_images_python_has_ray_for_the_cleanup_job_of_kuberay() -> None:
@@ -80,12 +92,11 @@ def test_pods_wait_for_the_head_need_a_host_each_and_are_evicted_one_by_one() ->
         settings = {one["name"]: one for one in pod["containers"][0]["env"]}
         assert settings[wait]["valueFrom"]["configMapKeyRef"]["key"] == wait in RAY_SETTINGS
         assert settings["RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"]["value"] == "0"
-        drain, proxy_s = (
-            one["lifecycle"]["preStop"]["exec"]["command"][-1] for one in pod["containers"]
-        )
-        assert f"in {' '.join(map(str, range(OPTIONS['nodes'])))};" in drain
+        drain = pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][-1]
+        assert int(re.search(r"in \{0\.\.(\d+)\};", drain)[1]) >= len(groups) - 1
+        assert f"$(({OPTIONS['port']} + index))" in drain
         drain_s = int(re.search(r"(\d+) presence drain", drain)[1])
-        assert drain_s <= int(proxy_s) < pod["terminationGracePeriodSeconds"]
+        assert drain_s < pod["terminationGracePeriodSeconds"]
 
 
 def test_no_pod_has_root_or_privileges() -> None:

@@ -14,6 +14,7 @@ from prometheus_client.metrics_core import Metric
 from presence_actors.actors.directory import Directory
 from presence_actors.actors.health.metrics import Reading, families
 from presence_actors.actors.local.addresses import bracketed
+from presence_actors.core.ids import zone_of
 from presence_actors.edge.auth.headers import bearer, is_loopback_host
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.edge.server import Handler, http_log
@@ -40,6 +41,8 @@ class Address(NamedTuple):
     public_host: str
     #: Whether to take a free port if `port` is in use.
     gives_way: bool = False
+    #: Whether the machine's other gateways listen there too.
+    is_shared: bool = False
 
 
 class _Scrape(NamedTuple):
@@ -59,6 +62,7 @@ class MetricsServer:
         token: The bearer token that each request must send, or None.
         read: Takes the readings, and waits at most the given seconds for other seats.
         directory: Returns the current directory.
+        pool_port: In a pool, the port with the metrics of a machine.
     """
 
     def __init__(
@@ -68,7 +72,9 @@ class MetricsServer:
         token: bytes | None,
         read: Callable[[float], Awaitable[Iterable[Reading]]],
         directory: Callable[[], Directory],
+        pool_port: int | None = None,
     ) -> None:
+        self._pool_port = pool_port
         self._address = address
         self._token = token
         self._read = read
@@ -87,14 +93,15 @@ class MetricsServer:
         Raises:
             UsageError: The address cannot be used.
         """
-        host, port, public_host, gives_way = self._address
+        host, port, public_host, gives_way, is_shared = self._address
         try:
             await self._listen(port)
         except OSError as error:
             if not (gives_way and error.errno == errno.EADDRINUSE):
                 reason = "is in use" if error.errno == errno.EADDRINUSE else "cannot be used"
+                which = ", the pool's port below --metrics-port," if is_shared else ""
                 raise UsageError(
-                    f"port {port} on {host} {reason}, so metrics cannot be served",
+                    f"port {port} on {host}{which} {reason}, so metrics cannot be served",
                     remedy="change --metrics-port or --metrics-host",
                 ) from error
             await self._listen(0)
@@ -110,7 +117,7 @@ class MetricsServer:
         host = "127.0.0.1" if self._address.host == "localhost" else self._address.host
         await self._runner.setup()
         try:
-            await web.TCPSite(self._runner, host, port).start()
+            await web.TCPSite(self._runner, host, port, reuse_port=self._address.is_shared).start()
         except OSError:
             await self._runner.cleanup()
             raise
@@ -137,13 +144,19 @@ class MetricsServer:
         return web.Response(body=body, headers={"Content-Type": _CONTENT_TYPE})
 
     async def _targets(self, _request: web.Request) -> web.Response:
-        """List the zone's gateways, dead ones too, for Prometheus's HTTP service discovery."""
+        """List the gateways, or a pool's machines, dead ones too, for HTTP service discovery."""
+        names: dict[str, str] = {}
+        for entry in self._directory().gateways:
+            url = urlsplit(entry.metrics_url or "")
+            if url.hostname is None:
+                continue
+            if self._pool_port is None:
+                names[entry.name] = url.netloc
+            else:
+                target = f"{bracketed(url.hostname)}:{self._pool_port}"
+                names[f"{zone_of(entry.name)}/{url.hostname}"] = target
         return answer(
-            [
-                {"targets": [urlsplit(entry.metrics_url).netloc], "labels": {"gateway": entry.name}}
-                for entry in self._directory().gateways
-                if entry.metrics_url is not None
-            ]
+            [{"targets": [target], "labels": {"gateway": name}} for name, target in names.items()]
         )
 
 

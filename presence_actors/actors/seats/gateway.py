@@ -1,16 +1,20 @@
 """Hosts a gateway: the server that clients connect to."""
 
 import asyncio
+import hashlib
+import hmac
 import secrets
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 import msgspec
 
 from presence_actors.actors.directory import Description, Inspection, LeaseAnswer, Seat
 from presence_actors.actors.health import metrics
+from presence_actors.actors.health.machine_scrape import MachineScrape
 from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
-from presence_actors.actors.local.addresses import bracketed, public_host
+from presence_actors.actors.local.addresses import bracketed, local_host, public_host
 from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import SeatState
@@ -23,7 +27,8 @@ from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
-from presence_actors.edge.server import EdgeServer
+from presence_actors.edge.server import EdgeServer, Pool
+from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
@@ -89,9 +94,14 @@ class HostedGateway(HostedSeat):
             ask_slice=self._ask_for_slice,
             gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
+            pool=_pool(config, secret, process.ray_node),
         )
         self._machine, self._ticker = machine, ticker
-        self._metrics = self._metrics_server(seat, settings)
+        self._machine_scrape = MachineScrape(
+            process.inquiries, process.ray_node, self.edge_readings
+        )
+        #: The gateway's own, and then in a pool the machine's.
+        self._metrics = self._metrics_servers(seat, settings)
 
     async def start(self) -> None:
         """Listen for peers, and then for clients."""
@@ -106,10 +116,12 @@ class HostedGateway(HostedSeat):
     ) -> None:
         """Refuse new clients, and move the current ones over `spread_ms`, first to these URLs."""
         self._driver.drain(reason, spread_ms=spread_ms, to=to, pause_ms=pause_ms)
+        self._server.follow_readiness()
 
     def end_drain(self) -> None:
         """Accept clients again."""
         self._driver.end_drain()
+        self._server.follow_readiness()
 
     def shed(self, clients: int, spread_ms: int, to: Sequence[str]) -> None:
         """Move some clients to these URLs over `spread_ms`, and go on accepting others."""
@@ -128,8 +140,8 @@ class HostedGateway(HostedSeat):
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close all connections."""
         await self._server.stop()
-        if self._metrics is not None:
-            await self._metrics.stop()
+        for server in self._metrics:
+            await server.stop()
 
     async def kill(self) -> None:
         """End as in a crash, but leave the process alive."""
@@ -164,18 +176,31 @@ class HostedGateway(HostedSeat):
         name = name_of(self.process.node)
         return metrics.of_edge(name, self._machine.measure(), self._driver, self._ticker)
 
-    def _metrics_server(self, seat: Seat, settings: Settings) -> MetricsServer | None:
-        host, first = settings.config.metrics_host, settings.config.metrics_port
+    def _metrics_servers(self, seat: Seat, settings: Settings) -> list[MetricsServer]:
+        config = settings.config
+        host, first, shared = config.metrics_host, config.metrics_port, config.pool_metrics_port
         if first is None:
-            return None
-        is_default = first == ClusterConfig().metrics_port
+            return []
+        # A second pool on this machine must not start, or it would share the first one's port.
+        gives_way = first == ClusterConfig().metrics_port and shared is None
         public = public_host(host, self.process.ray_node)
-        return MetricsServer(
-            Address(host, first and first + seat.index, public, gives_way=is_default),
+        server = partial(
+            MetricsServer,
             token=None if settings.metrics_token is None else settings.metrics_token.value,
-            read=self._scrape,
             directory=self.process.directory,
+            pool_port=shared,
         )
+        own = Address(host, first and first + seat.index, public, gives_way)
+        servers = [server(own, read=self._scrape)]
+        if shared is not None:
+            address = Address(host, shared, public, is_shared=True)
+            servers.append(server(address, read=self._scrape_machine))
+        return servers
+
+    async def _scrape_machine(self, timeout_s: float) -> list[Reading]:
+        names = {name_of(self.process.node), *(one.name for one in self.directory().gateways)}
+        surveying = self.process.health.survey(timeout_s=timeout_s)
+        return await self._machine_scrape.read(surveying, sorted(names), timeout_s)
 
     async def _scrape(self, timeout_s: float) -> list[Reading]:
         survey = await self.process.health.survey(timeout_s=timeout_s)
@@ -203,6 +228,13 @@ class HostedGateway(HostedSeat):
     async def _open(self) -> str:
         port = await self._server.start()
         # Metrics go second. Otherwise their port could give way to the previous incarnation.
-        if self._metrics is not None:
-            self.process.metrics_url = await self.process.retry(self._metrics.start)
+        urls = [await self.process.retry(server.start) for server in self._metrics]
+        self.process.metrics_url = urls[0] if urls else None
         return f"ws://{bracketed(self._public_host)}:{port}"
+
+
+def _pool(config: ClusterConfig, secret: ClusterSecret, machine: str) -> Pool | None:
+    if not (config.port and config.pool_port):
+        return None
+    key = hmac.digest(secret.hashing, f"siblings on {machine}".encode(), hashlib.sha256)
+    return Pool(config.pool_port, Siblings(local_host(config.host), key))

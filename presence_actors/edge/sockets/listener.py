@@ -35,7 +35,15 @@ from presence_actors.edge.sockets.websocket import (
 from presence_actors.errors import UsageError
 from presence_actors.runtime.tcp import limit_unacknowledged
 
-__all__ = ["FORWARDED_FOR", "Acceptor", "PortRouter", "Proxies", "listen"]
+__all__ = [
+    "FORWARDED_FOR",
+    "Acceptor",
+    "PortRouter",
+    "Proxies",
+    "bind",
+    "listen",
+    "start_listening",
+]
 
 _log = logging.getLogger(__name__)
 
@@ -64,13 +72,33 @@ TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
 
 
 def listen(host: str, port: int, *, ack_timeout_ms: int) -> socket.socket:
-    """Return a listening socket.
+    """Return a listening socket, or raise like `bind`."""
+    try:
+        return start_listening(bind(host, port, ack_timeout_ms=ack_timeout_ms))
+    except OSError as error:
+        raise _cannot_listen(host, port, error, is_shared=False) from error
+
+
+def start_listening(bound: socket.socket) -> socket.socket:
+    """Let a bound socket listen without blocking, or close it and raise `OSError`."""
+    try:
+        bound.listen(_BACKLOG)
+    except OSError:
+        bound.close()
+        raise
+    bound.settimeout(0)
+    return bound
+
+
+def bind(host: str, port: int, *, ack_timeout_ms: int, is_shared: bool = False) -> socket.socket:
+    """Return a socket for clients that does not listen yet.
 
     Args:
         host: The address to bind.
         port: The port to bind.
         ack_timeout_ms: How long the kernel waits for a client to acknowledge data. Leases decide
             when a client is gone, so this equals the longest lease.
+        is_shared: Whether other gateways may listen there too.
 
     Raises:
         UsageError: The address cannot be resolved or bound.
@@ -87,22 +115,25 @@ def listen(host: str, port: int, *, ack_timeout_ms: int) -> socket.socket:
     listener = socket.socket(family, kind, protocol)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_shared:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         limit_unacknowledged(listener, ack_timeout_ms)
         listener.bind(address)
-        listener.listen(_BACKLOG)
     except OSError as error:
         listener.close()
-        if error.errno == errno.EADDRINUSE:
-            raise UsageError(
-                f"port {port} is taken on {host}", remedy="choose another with --port"
-            ) from error
-        raise UsageError(
-            f"cannot listen on {host} port {port} ({error.strerror})",
-            remedy="choose another address or port with --host and --port",
-        ) from error
-    listener.settimeout(0)
+        raise _cannot_listen(host, port, error, is_shared=is_shared) from error
     return listener
+
+
+def _cannot_listen(host: str, port: int, error: OSError, *, is_shared: bool) -> UsageError:
+    what = f"port {port}, the pool's port below --port," if is_shared else f"port {port}"
+    if error.errno == errno.EADDRINUSE:
+        return UsageError(f"{what} is taken on {host}", remedy="choose another with --port")
+    return UsageError(
+        f"cannot listen on {host} {what.rstrip(',')} ({error.strerror})",
+        remedy="choose another address or port with --host and --port",
+    )
 
 
 class Acceptor:
@@ -157,12 +188,17 @@ class Acceptor:
             self._loop.remove_reader(self._listener.fileno())
         self._listener.close()
 
-    def _accept(self) -> None:
+    def accept_pending(self) -> None:
+        """Accept all connections that wait in the kernel's queue."""
+        if self._pause is None:
+            self._accept(_BACKLOG)
+
+    def _accept(self, at_least: int = 0) -> None:
         now, since, self._pending_since = self._clock(), self._pending_since, None
         due = (
             0 if since is None else min(_ACCEPTS_PER_TURN_MAX, int((now - since) * _ACCEPTS_PER_S))
         )
-        for _ in range(max(self._per_turn, due)):
+        for _ in range(max(self._per_turn, due, at_least)):
             try:
                 accepted, _address = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

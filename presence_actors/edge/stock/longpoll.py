@@ -7,7 +7,7 @@
     POST frames              {"status": 200}, or 410 without a session
 
 The HTTP status is 200, except in `_elsewhere`. A session exists on one gateway only, so a load
-balancer must route all requests of a client to the same gateway.
+balancer must route all requests of a client to the same gateway; in a pool, to the same machine.
 
 A GET for an ended session gets 500, where a stock server starts a new session. Clients before
 phoenix 1.8.16 mistake a new session for the old one, and never rejoin their channels. After 500 all
@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import binascii
+import re
 import secrets
 from typing import Final
 
@@ -40,12 +41,15 @@ from presence_actors.edge.http.responses import answer
 from presence_actors.edge.sockets.upgrades import Upgrades
 from presence_actors.edge.sockets.websocket import TOO_MANY, Refused
 from presence_actors.edge.stock.endpoints import PhoenixEndpoint
+from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.wire.stock.claims import Claims
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["LongPoll", "Polled"]
 
 _PREFIX: Final = "poll-"
+_TOKEN_HEADER: Final = "X-Phoenix-Longpoll-Token"  # noqa: S105  # a name
+_TOKEN: Final = re.compile(rf"{_PREFIX}(\w+)\.[\w-]+", re.ASCII)
 #: Frames of one body to handle before yielding to the event loop.
 _LINES_AT_ONCE: Final = 100
 #: The media type of a body with one frame per line. Any other body is a single frame.
@@ -160,11 +164,18 @@ class LongPoll:
         endpoint: Authenticates clients.
         upgrades: Delays refusals.
         cors: Checks origins.
+        siblings: In a pool, the gateways that share a port with this one.
     """
 
     def __init__(
-        self, driver: GatewayDriver, endpoint: PhoenixEndpoint, upgrades: Upgrades, cors: CorsPolicy
+        self,
+        driver: GatewayDriver,
+        endpoint: PhoenixEndpoint,
+        upgrades: Upgrades,
+        cors: CorsPolicy,
+        siblings: Siblings | None = None,
     ) -> None:
+        self._siblings = siblings
         self._driver = driver
         self._endpoint = endpoint
         self._upgrades = upgrades
@@ -186,7 +197,7 @@ class LongPoll:
             begun = {"status": status, "token": new_token, "messages": ()}
             return answer(begun) if new_token else self._elsewhere(begun)
         if session is None:
-            return self._elsewhere({"status": _SERVER_ERROR, "messages": []})
+            return await self._forward(request, None, {"status": _SERVER_ERROR, "messages": []})
         # Long-poll clients send no heartbeats, so each poll counts as one.
         self._driver.host.post(ClientSent(session.connection, Ping(quiet=True)))
         self._extend(token, session, self._driver.limits.poll_ms)
@@ -215,7 +226,9 @@ class LongPoll:
         session = self._sessions.get(_session_in(request))
         async with body_in_time():
             body = await request.read()
-        if session is None or session.is_over:
+        if session is None:
+            return await asyncio.shield(self._forward(request, body, {"status": _GONE}))
+        if session.is_over:
             return self._elsewhere({"status": _GONE})
         self._end_replaced(session)
         # Some clients batch all their frames into one body.
@@ -223,6 +236,19 @@ class LongPoll:
         # Shielded, because a client may disconnect right after sending the body.
         await asyncio.shield(self._handle_lines(session, lines))
         return answer({"status": _OK})
+
+    async def _forward(
+        self, request: web.Request, body: bytes | None, otherwise: object
+    ) -> web.Response:
+        """Answer for the sibling that has the session, if any."""
+        siblings, found = self._siblings, _TOKEN.fullmatch(_session_in(request))
+        if siblings is None or found is None or (port := siblings.port_of(found[1])) is None:
+            return self._elsewhere(otherwise)
+        kind = _LINES if request.content_type == _LINES else "application/json"
+        headers = {_TOKEN_HEADER: found[0], "Content-Type": kind}
+        timeout_ms = self._driver.limits.poll_ms + self._driver.limits.poll_gone_ms
+        response = await siblings.forward(port, request, headers, body, timeout_ms=timeout_ms)
+        return self._elsewhere(otherwise) if response is None else response
 
     def _elsewhere(self, body: object) -> web.Response:
         """Answer a client that has no session here.
@@ -291,7 +317,8 @@ class LongPoll:
         session.connection = self._driver.opened_dialog(
             session, dialog=dialog, identity=identity, address=address
         )
-        new_token = _PREFIX + secrets.token_urlsafe(24)
+        route = "" if self._siblings is None else f"{self._siblings.route}."
+        new_token = _PREFIX + route + secrets.token_urlsafe(24)
         self._sessions[new_token] = session
         self._tokens.setdefault(client, []).append(new_token)
         self._extend(new_token, session, 0)
@@ -345,7 +372,7 @@ class LongPoll:
 
 def _session_in(request: web.Request) -> str:
     """Return the session token, from the header or else the last `token` parameter."""
-    header = request.headers.get("X-Phoenix-Longpoll-Token")
+    header = request.headers.get(_TOKEN_HEADER)
     values = [header] if header else request.query.getall("token", [])
     return values[-1] if values and values[-1].startswith(_PREFIX) else ""
 

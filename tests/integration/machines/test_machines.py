@@ -8,14 +8,12 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-import yaml
 
 from presence_actors.client import Ended, Interrupted, Leave, Status
 from presence_actors.lab.experiments.real.network import Network, why_unavailable
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import User, Zone
 from tests.integration.polling import until
-from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
@@ -87,18 +85,6 @@ def test_s_ray_exp_redis_needs_a_password_and_only_the_head_reaches_it(zone: Zon
     assert (zone.head.disk / ".local/state/presence-ray").stat().st_mode & 0o077 == 0
     # This file keeps Ray from querying cloud metadata services.
     assert (zone.head.disk / "ray_bootstrap_config.yaml").exists()
-
-
-def test_the_proxy_of_a_kubernetes_pod_finds_the_gateway_on_its_machine(zone: Zone) -> None:
-    require_programs("nginx")
-    manifest = yaml.safe_load_all(text_of(ROOT / "deploy/kuberay.yaml"))
-    (settings,) = (one["data"]["nginx.conf"] for one in manifest if one["kind"] == "ConfigMap")
-    third = zone.workers[-1]
-    (third.disk / "nginx.conf").write_text(settings)
-    as_in_the_pod = "setpriv --reuid=101 --regid=101 --clear-groups --no-new-privs"
-    third.run(f"chmod 1777 /tmp; {as_in_the_pod} nginx -c ~/nginx.conf 2>nginx.log")
-    with zone.user("ann", third, port=8000) as user:
-        assert user.client.connected
 
 
 def test_all_is_as_before_after_a_restart_of_the_head(

@@ -153,9 +153,9 @@ class Zone:
         return counts["intents"]
 
     @contextlib.contextmanager
-    def user(self, name: str, machine: Machine, *, port: int = 0) -> Iterator["User"]:
+    def user(self, name: str, machine: Machine) -> Iterator["User"]:
         """Connect a user to the gateway that belongs on a machine."""
-        url = f"ws://{machine.address}:{port or 4000 + self.servers.index(machine)}"
+        url = f"ws://{machine.address}:{4000 + self.servers.index(machine)}"
         with contextlib.ExitStack() as stack:
             with self.outside.entered():
                 client = stack.enter_context(blocking.connect(url, mint(name, key=self.key)))
