@@ -554,7 +554,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             msgspec.structs.force_setattr(self, "knobs", self.times.knobs())
         given = [count for count in (self.workers, self.gateways) if count is not _DERIVED]
         if not given:
-            nodes = _COUNT_DEFAULT if self.nodes is _DERIVED else self.nodes
+            nodes = self._default_nodes() if self.nodes is _DERIVED else self.nodes
         elif self.nodes is _DERIVED or self.nodes == 0:
             nodes = 0
         elif len(given) == 1:
@@ -567,6 +567,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         for name, default in defaults.items():
             if getattr(self, name) is _DERIVED:
                 msgspec.structs.force_setattr(self, name, default)
+
+    def _default_nodes(self) -> int:
+        """Return the default, which a pool has only until its machines are counted."""
+        has_replicas = self.nodes_per_machine and self.replicas is not _DERIVED
+        return max(_COUNT_DEFAULT, self.replicas if has_replicas else 0)
 
     @property
     def pool_port(self) -> int | None:

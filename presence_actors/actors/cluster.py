@@ -10,7 +10,7 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -21,7 +21,7 @@ import ray
 from msgspec.structs import replace
 from ray.exceptions import RayError, RayTaskError
 
-from presence_actors.actors.control import change_rules, preconditions
+from presence_actors.actors.control import change_rules, machine_checks, preconditions
 from presence_actors.actors.control.readiness import (
     READY_SECONDS,
     START_SECONDS,
@@ -29,6 +29,7 @@ from presence_actors.actors.control.readiness import (
     Progress,
     wait_until_ready,
 )
+from presence_actors.actors.control.succession import sized_for
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Change,
@@ -277,16 +278,22 @@ class Cluster:
 
     def _create(self, settings: Settings, progress: Progress) -> None:
         machine_tasks.require_machines(self.config)
-        settings = replace(
-            settings,
-            release=this_release(),
-            has_own_environment=self._state.local_ray is None
-            and machine_tasks.needs_own_environment(self.config),
-        )
+        settings = replace(settings, release=this_release())
+        if self._state.local_ray is None:
+            progress("the release on each machine")
+            with connection.translated(f"a machine of cluster {self.config.zone}"):
+                settings, fit = machine_checks.prepare_start(settings)
+            settings = replace(settings, order=Order(machines=tuple(fit.values())))
+        else:
+            fit = actor_factory.wanted_machines(self.config)
+        machines = [*fit.values()]
+        if self.config.nodes_per_machine:
+            settings = replace(settings, config=sized_for(self.config, len(machines)))
+            self._state = replace(self._state, config=settings.config)
         # A new head, or a job on Kubernetes, has no state folder that knows of the last run.
         # Without a wait, the users of that run would be certainly offline before they can return.
         is_unknown = settings.ended is None and self._state.local_ray is None
-        if is_unknown and machine_tasks.has_served(settings):
+        if is_unknown and machine_tasks.has_served(settings, machines):
             settings = replace(settings, ended=WallMs(0))
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
@@ -296,7 +303,6 @@ class Cluster:
         if settings.data_folder is not None:
             with connection.translated(f"a machine of cluster {self.config.zone}"):
                 folder = Path(settings.data_folder)
-                machines = [*actor_factory.wanted_machines(self.config).values()]
                 # Asked in Ray's own environment, since these machines may lack ours.
                 unwanted = [
                     one
@@ -492,6 +498,11 @@ class Cluster:
                 f"{running.release.python}, and this is {this_release()}",
                 remedy=f"scale with that release, or change to this one with: {restart}",
             )
+        if running.config.nodes_per_machine and (nodes, workers, gateways) != (None, None, None):
+            raise UsageError(
+                f"cluster {self.config.zone} follows its machines",
+                remedy="add or drain a machine, or restart it with another --nodes-per-machine",
+            )
         config = change_rules.resized(
             running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
         )
@@ -547,6 +558,12 @@ class Cluster:
             release=release,
             has_own_environment=running.has_own_environment or release != running.release,
         )
+        if self._state.local_ray is None:
+            wanted = machine_checks.for_this_release(wanted)
+        if (config := wanted.config).nodes_per_machine:  # The supervisor follows the machines.
+            nodes = max(running.config.workers, sized_for(config, 0).nodes)
+            config = change_rules.resized(config, nodes=nodes, replicas=config.replicas)
+            wanted = replace(wanted, config=config)
         # Unchanged settings restart every process, unless the command only continues a restart.
         is_repeated = generation_of(wanted) == running.generation and not self._is_restarting(
             running
@@ -578,7 +595,7 @@ class Cluster:
             PresenceError: The change has halted, or another has replaced it.
             Unavailable: The time is up, or the supervisor does not answer.
         """
-        zone, awaited = self.config.zone, (self.config, self._generation)
+        zone, awaited = self.config.zone, (_unsized(self.config), self._generation)
         answered = began = time.monotonic()
         while timeout_s is None or time.monotonic() - began < timeout_s:
             try:
@@ -589,7 +606,7 @@ class Cluster:
                     raise
             else:
                 answered = time.monotonic()
-                if (overview.config, overview.generation) != awaited:
+                if (_unsized(overview.config), overview.generation) != awaited:
                     raise PresenceError(
                         f"another command has replaced this change of cluster {zone}"
                     )
@@ -611,11 +628,11 @@ class Cluster:
         """Check a change, and hand it to a new supervisor."""
         machine_tasks.require_machines(wanted.config)
         # This comes first, because Ray cannot call an actor whose class fails to load here.
-        if wanted.release == this_release() and wanted.has_own_environment:
-            machine_tasks.require_installed(wanted.config)
+        machines = self._checked_machines(wanted)
         self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
         zone = wanted.config.zone
-        order = replace(wanted.order, number=wanted.order.number + 1)
+        number = wanted.order.number + 1
+        order = replace(wanted.order, number=number, machines=machines, is_handover=False)
         try:
             successor = _create_supervisor(replace(wanted, order=order))
         except ValueError as error:
@@ -634,6 +651,21 @@ class Cluster:
         old = wanted.old_token_key
         is_kept = old is not None and old.value == self._folder.read_client_key()
         self._record_change(wanted, with_key=not is_kept)
+
+    def _checked_machines(self, wanted: Settings) -> tuple[str, ...]:
+        """Check the machines with nodes, and return their Ray nodes. The supervisor checks others.
+
+        Raises:
+            UsageError: One of them cannot run the release.
+        """
+        machines = actor_factory.wanted_machines(wanted.config)
+        used: Collection[str] = ()
+        with contextlib.suppress(PresenceError, RayError):
+            used = [one.host for one in self.descriptions()]
+        machines = {at: node for at, node in machines.items() if at in used} or machines
+        if wanted.release == this_release() and (wanted.has_own_environment or wanted.environment):
+            machine_checks.require_ready(wanted, machines)
+        return tuple(machines.values()) if wanted.environment else ()
 
     def _abandon(self, number: int, error: Unavailable) -> None:
         """End a successor that has not started, unless it has taken over after all."""
@@ -746,7 +778,7 @@ class Cluster:
     # Injecting faults.
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it.
+        """Kill a worker's process through Ray, or with SIGKILL if `hard`. It is started again.
 
         The worker and the gateway of a node share their process, so both die.
         """
@@ -1191,6 +1223,11 @@ def _with_arguments(
         signing = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
         fields["webhook_keys"] = tuple(map(Secret, signing))
     return replace(settings, **fields)
+
+
+def _unsized(config: ClusterConfig) -> ClusterConfig:
+    """Return a configuration without the counts that a pool changes by itself."""
+    return sized_for(config, 0) if config.nodes_per_machine else config
 
 
 def _create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handle

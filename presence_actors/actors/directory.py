@@ -147,6 +147,15 @@ class Machine(msgspec.Struct, frozen=True):
     is_wanted: bool = True
     #: Once Ray drains it: when it will end, or 0 if Ray has set no time.
     ends_at: int | None = None
+    #: False until it is known that a node can start there.
+    is_checked: bool = True
+    #: Why none can, which makes it unwanted.
+    hindrance: str = ""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it may get a node."""
+        return self.is_wanted and self.is_checked
 
 
 # What the supervisor publishes.
@@ -245,6 +254,8 @@ class Directory(Portable, frozen=True):
     racks: dict[str, str] = msgspec.field(default_factory=dict)
     #: {machine that gets no node: why one could not start there}.
     avoided: dict[str, str] = msgspec.field(default_factory=dict)
+    #: {seat that was stopped for a move: the machine to which its file goes}, until it runs again.
+    destinations: dict[NodeName, str] = msgspec.field(default_factory=dict)
 
     def seat_names(self) -> list[NodeName]:
         """Return the names of all seats, workers first."""

@@ -22,11 +22,11 @@ from presence_actors.actors.health.monitor import RayContact
 from presence_actors.actors.ray.context import (
     control_address,
     has_token,
-    is_restarted,
     link_host,
     rack,
     ray_node,
     ray_node_id,
+    show_state,
     token_file,
 )
 from presence_actors.actors.seats.gateway import HostedGateway
@@ -36,6 +36,7 @@ from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
 from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
+from presence_actors.runtime.process import lower_kill_priority, raise_descriptor_limit
 from presence_actors.runtime.tcp import is_loopback
 from presence_actors.storage.claims import keep_claim
 
@@ -43,6 +44,7 @@ _log = logging.getLogger(__name__)
 
 #: How often `wait_for_change` compares the descriptions.
 _COMPARE_SECONDS: Final = 0.5
+_SHOW_SECONDS: Final = 2.0
 #: Ray's own default interval of reporting to its agent.
 _EXPORT_SECONDS: Final = 10.0
 #: Packages of `ray[default]`, without which Ray's agent serves no metrics.
@@ -50,13 +52,13 @@ _AGENT_PACKAGES: Final = ("opencensus", "opentelemetry")
 
 
 class NodeActor:
-    """Hosts one or two seats in one event loop. Starts itself, including after a restart by Ray.
+    """Hosts one or two seats in one event loop, and starts them by itself.
 
     Args:
         seats: The seats of this process, the worker first.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
-        home: The machine that the actor is created for. Ray may restart it on another.
+        home: The machine that the actor is created for.
     """
 
     def __init__(
@@ -64,6 +66,9 @@ class NodeActor:
     ) -> None:
         actor = actor_of(settings.config, seats[0])
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
+        if settings.environment:
+            lower_kill_priority()
+            raise_descriptor_limit()
         self._settings = settings
         is_local = is_loopback(ray_node())
         #: The part of a description that only the actor knows.
@@ -77,7 +82,7 @@ class NodeActor:
         #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
         self._is_stopped = False
         runtime = partial(SeatRuntime, ray_node=ray_node(), link_host=link_host(settings.config))
-        self._hosted = host_seats(seats, settings, runtime, first=first and not is_restarted())
+        self._hosted = host_seats(seats, settings, runtime, first=first)
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
         self._ray = RayContact(control_address(), has_token=has_token())
@@ -91,8 +96,15 @@ class NodeActor:
                 threading.Thread(target=keep_claim, args=claim, daemon=True).start()
         if settings.config.metrics_port is not None and ray_exports_metrics():
             self._watching.append(loop.create_task(RayExport(self._readings).run()))
+        if settings.environment:
+            self._watching.append(loop.create_task(_show_states([*self._hosted.values()])))
         for task in (*self._starting, *self._watching):
             exit_on_failure(task)
+
+    def __repr__(self) -> str:
+        """Return what Ray's dashboard shows beside the actor. Ray reads it once."""
+        seats = " and ".join(f"{seat.role} {seat.node_name}" for seat in self._hosted)
+        return f"presence {self._settings.release.version}: {seats}"
 
     async def describe(self) -> list[Description]:
         """Return the identity, addresses and health of each seat. Only the supervisor asks."""
@@ -147,6 +159,14 @@ class NodeActor:
         if self._is_stopped:
             return [msgspec.structs.replace(one, trouble="it has stopped") for one in described]
         return [msgspec.structs.replace(one, **self._facts) for one in described]
+
+
+async def _show_states(seats: Sequence[HostedWorker | HostedGateway]) -> None:
+    while True:
+        states = [one.seat_state() for one in seats]
+        state = "ready" if all(one.is_ready for one in states) else "unready"
+        show_state("NodeActor", "draining" if states[-1].is_draining else state)
+        await asyncio.sleep(_SHOW_SECONDS)
 
 
 def ray_exports_metrics() -> bool:

@@ -1,7 +1,8 @@
 """Identifies a release, and checks the Ray that it runs with.
 
 Ray starts its processes with its own Python, which keeps the release that Ray was started from. A
-later release gives Ray another command for them, and Ray uses that command for restarts too.
+later release gives Ray another command for them. One that a job has brought is *shipped*: Ray
+installs it on each machine by itself.
 """
 
 import hashlib
@@ -10,10 +11,12 @@ import platform
 import re
 import shlex
 import sys
+import zipfile
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from importlib import metadata
-from pathlib import Path
-from typing import Final
+from pathlib import Path, PurePath
+from typing import Any, Final
 
 import msgspec
 
@@ -22,8 +25,10 @@ from presence_actors.errors import UsageError
 __all__ = [
     "Installation",
     "Release",
+    "is_temporary",
     "print_installation",
     "require_ray",
+    "require_wheel_installed",
     "this_installation",
     "this_release",
     "version_mismatch",
@@ -32,6 +37,11 @@ __all__ = [
 _PACKAGES: Final = ("crdt", "presence_actors")
 _SOURCES: Final = (".py", ".js", ".html", ".css")
 _DIGEST_BYTES: Final = 4
+#: The folder of Ray's session in which it unpacks and installs what jobs bring.
+_RAY_RESOURCES: Final = "runtime_resources"
+_OUR_WHEEL: Final = re.compile(
+    r"\$\{?RAY_RUNTIME_ENV_CREATE_WORKING_DIR\}?/((?:\S*/)?presence_actors-\S*\.whl)"
+)
 #: The release on which token authentication and the required restart behaviour were verified.
 _RAY_MIN: Final = (2, 60)
 _RAY_MIN_TEXT: Final = ".".join(map(str, _RAY_MIN))
@@ -53,6 +63,11 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
 
     def __str__(self) -> str:
         return f"{self.version} ({self.digest})"
+
+    @property
+    def is_shipped(self) -> bool:
+        """Whether a job has brought it."""
+        return is_temporary(self.folder)
 
     def command(self, code: str) -> str:
         """Return a shell command that runs Python code with this release's packages loaded.
@@ -81,19 +96,52 @@ class Installation(msgspec.Struct, frozen=True):
 def this_release() -> Release:
     """Return the release that this process runs."""
     folder = Path(__file__).resolve().parents[2]
-    digest = hashlib.blake2b(digest_size=_DIGEST_BYTES)
-    for path in sorted(path for name in _PACKAGES for path in (folder / name).rglob("*")):
-        if path.suffix in _SOURCES:
-            digest.update(bytes(path.relative_to(folder)) + path.read_bytes())
+    paths = (path.relative_to(folder) for name in _PACKAGES for path in (folder / name).rglob("*"))
     # A link such as `current` may point to another environment later. The interpreter itself is a
     # link out of the environment, and must stay unresolved.
     python = Path(sys.executable).parent.resolve() / Path(sys.executable).name
     return Release(
         version=metadata.version("presence-actors"),
-        digest=digest.hexdigest(),
+        digest=_digest(paths, lambda path: (folder / path).read_bytes()),
         python=str(python),
         folder=str(folder),
     )
+
+
+def _digest(paths: Iterable[PurePath], read: Callable[[PurePath], bytes]) -> str:
+    digest = hashlib.blake2b(digest_size=_DIGEST_BYTES)
+    for path in sorted(paths):
+        if path.suffix in _SOURCES and path.parts[0] in _PACKAGES:
+            digest.update(bytes(path) + read(path))
+    return digest.hexdigest()
+
+
+def is_temporary(path: str) -> bool:
+    """Return whether a path is among the files of a job, which Ray deletes."""
+    return _RAY_RESOURCES in PurePath(path).parts
+
+
+def require_wheel_installed(environment: Mapping[str, Any]) -> None:
+    """Check that this process runs the wheel that its job names, if any.
+
+    Ray keeps an environment for each list of names. After a wheel is rebuilt under its name, an
+    upgrade would otherwise report success, and leave the old code running.
+
+    Raises:
+        UsageError: The wheel in the job's folder has other code.
+    """
+    lists = (environment.get(tool, {}).get("packages", ()) for tool in ("pip", "uv"))
+    for found in filter(None, (_OUR_WHEEL.search(name) for names in lists for name in names)):
+        if not zipfile.is_zipfile(found[1]):  # The job's command has left its folder.
+            continue
+        with zipfile.ZipFile(found[1]) as wheel:
+            digest = _digest(map(PurePath, wheel.namelist()), lambda path: wheel.read(str(path)))
+        if digest != this_release().digest:
+            raise UsageError(
+                f"{found[1]} has changed, and Ray still runs the earlier file of that name",
+                remedy="move the wheel into a new subfolder, and name it there in the job's "
+                "runtime environment",
+            )
 
 
 def this_installation() -> Installation:

@@ -36,6 +36,10 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
     is_restart: bool = False
     #: The time over which a gateway sends its clients away before it stops.
     over_ms: int = OVER_MS
+    #: The Ray nodes on which the release is known to start. The supervisor runs on one of them.
+    machines: tuple[str, ...] = ()
+    #: Whether it only replaces the supervisor of a cluster that is as wanted.
+    is_handover: bool = False
 
 
 class Settings(Portable, frozen=True, kw_only=True):
@@ -75,6 +79,8 @@ class Settings(Portable, frozen=True, kw_only=True):
     release: Release = Release()
     #: Whether processes start in the release's environment rather than in Ray's.
     has_own_environment: bool = False
+    #: Ray's runtime environment for the processes, as JSON. Empty on a Ray of our own.
+    environment: str = ""
     order: Order = Order()
     #: Actors of another generation are restarted (`generation_of`).
     generation: str = ""

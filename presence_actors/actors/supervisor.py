@@ -2,8 +2,11 @@
 
 It is needed only when the cluster changes: running actors keep serving without it. It restarts from
 its constructor arguments and its last directory. The arguments are the wanted settings, so a
-command orders a change by creating a successor. That ends its predecessor, and carries out the
-steps of `Reconciler`. `lab.sim.cluster.supervisors` makes the same calls in the same order.
+command orders a change by creating a successor, and so does a supervisor (`Succession`). That ends
+its predecessor, and carries out the steps of `Reconciler`. `lab.sim.cluster.supervisors` makes the
+same calls in the same order.
+
+The class gains no methods: an earlier release could not call it, and so not take an upgrade back.
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
 settled cluster it keeps one call open at each actor. The call returns when the actor's description
@@ -15,15 +18,18 @@ import contextlib
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayError
 
+from presence_actors.actors.control.levelling import ROUND_MS, Leveller
+from presence_actors.actors.control.machine_checks import MachineWatch
+from presence_actors.actors.control.readiness import READY_SECONDS
 from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler
+from presence_actors.actors.control.succession import Succession
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import (
     SUPERVISOR,
@@ -32,7 +38,6 @@ from presence_actors.actors.directory import (
     Directory,
     Fault,
     Inspection,
-    Machine,
     Overview,
     Seat,
     actors_of,
@@ -40,19 +45,18 @@ from presence_actors.actors.directory import (
 )
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.actors.ray import actor_factory
-from presence_actors.actors.ray.context import is_restarted, ray_node
-from presence_actors.actors.ray.machine_tasks import copy_file, move_file
-from presence_actors.actors.seats.process import end_process, exit_on_failure
+from presence_actors.actors.ray.actor_factory import in_thread
+from presence_actors.actors.ray.context import is_restarted, ray_node, show_state
+from presence_actors.actors.ray.folders import Folders, Resident
+from presence_actors.actors.seats.process import exit_on_failure
 from presence_actors.actors.settings import Settings
-from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.ids import NodeId, name_of
+from presence_actors.core.instants import Instant
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.files import start_logging
-from presence_actors.storage.claims import Claim, read_claims
-from presence_actors.storage.errors import DiskError, FileLocked
-from presence_actors.storage.moving import list_files
-from presence_actors.storage.worker_disk import path_of
+from presence_actors.runtime.process import lower_kill_priority
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -67,8 +71,6 @@ _SETTLED_SECONDS: Final = 15.0
 _CALL_SECONDS: Final = 2.0
 #: An actor that is silent for longer gets one call in each round. More would pile up at it.
 _RESTART_MS_MAX: Final = 10_000
-#: Timeout of each call to Ray's control service, which may start a process.
-_RAY_SECONDS: Final = 30.0
 #: Timeout for an actor to close its connections, and again to save its records.
 _CLOSE_SECONDS: Final = 10.0
 #: How long a question waits for a successor's first round; less than a command waits for it.
@@ -91,7 +93,9 @@ class SupervisorActor:
         self._settings = settings
         self._clock = SystemClock()
         self._supervision = Supervision(settings.config, started=self._clock.now().instant)
-        is_ordered = settings.order.number > 0 and not is_restarted()
+        is_ordered = settings.order.number > 0 and not (
+            settings.order.is_handover or is_restarted()
+        )
         self._reconciler = Reconciler(settings, self._supervision, is_ordered=is_ordered)
         self._handles: dict[str, ActorHandle[Any]] = {}
         self._is_first = not (settings.order.number or is_restarted())
@@ -99,15 +103,23 @@ class SupervisorActor:
         self._never_run: set[str] = set(self._supervision.actors) if self._is_first else set()
         #: {replaced worker: the attempts to fetch its file}.
         self._fetches: Counter[NodeId] = Counter()
-        self._folders = _Folders(settings)
+        self._folders = Folders(settings)
+        self._machines = MachineWatch(settings)
         self._record = _Record(settings)
         self._round_done = asyncio.Event()
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
+        if settings.environment:
+            lower_kill_priority()
         loop = asyncio.get_running_loop()
         self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines()))]
         for task in self._tasks:
             exit_on_failure(task)
+
+    def __repr__(self) -> str:
+        """Return what Ray's dashboard shows beside the actor. Ray reads it once."""
+        config, version = self._settings.config, self._settings.release.version
+        return f"presence {version}: supervisor of zone {config.zone}, {config.gateways} gateways"
 
     async def describe(self) -> list[Description]:
         """Return the latest description of every seat."""
@@ -183,7 +195,7 @@ class SupervisorActor:
             UsageError: The zone has no such machine, or Ray still has it.
         """
         await self._round_done.wait()
-        if machine in await _in_thread(actor_factory.machine_addresses):
+        if machine in await in_thread(actor_factory.machine_addresses):
             raise UsageError(
                 f"Ray still counts machine {machine} as alive",
                 remedy="switch it off, and repeat this once Ray has given it up",
@@ -243,32 +255,46 @@ class SupervisorActor:
         zone = self._settings.config.zone
         while True:
             with contextlib.suppress(TimeoutError, RayError):
-                names = await _in_thread(actor_factory.actor_names, zone)
+                names = await in_thread(actor_factory.actor_names, zone)
                 for name in actor_factory.supervisors_among(names)[:-1]:
-                    await _in_thread(actor_factory.end_actor, name, zone)
-                self._supervision.adopt(await _in_thread(actor_factory.actor_names, zone))
-                if is_restarted():
-                    self._supervision.recover(await self._record.read())
+                    await in_thread(actor_factory.end_actor, name, zone)
+                self._supervision.adopt(await in_thread(actor_factory.actor_names, zone))
+                self._supervision.recover(await self._record.read())
                 return
             await asyncio.sleep(_CHECK_SECONDS)
 
     async def _watch_machines(self) -> None:
         """Find out which machines are alive. The rounds never wait for these calls."""
         seen: set[str] = set()
+        supervision, reconciler = self._supervision, self._reconciler
+        level_at = self._clock.now().instant
+        succession, leveller = Succession(self._settings, supervision, level_at), Leveller()
+        ordering: asyncio.Task[None] | None = None
         while True:
             # Read before the list, which then cannot have a machine that Ray has given up since.
-            directory = self._supervision.directory
+            directory = supervision.directory
             with contextlib.suppress(TimeoutError, RayError):
-                machines = await asyncio.to_thread(actor_factory.machines, self._settings.config)
+                listed = await asyncio.to_thread(actor_factory.machines, self._settings.config)
+                now = self._clock.now().instant
+                machines = self._machines.judged(listed, directory.ray_nodes.values(), now)
                 seen.update(machines, directory.files.running.values())
                 await self._clear_machines(directory, machines)
+                successor = succession.successor(
+                    machines, ray_node(), now, is_changing=reconciler.is_changing
+                )
+                if successor and self._round_done.is_set() and (not ordering or ordering.done()):
+                    ordering = asyncio.create_task(_order_successor(successor))
                 # A worker that left for home now would miss the file that is fetched for it.
-                self._reconciler.note_machines(machines, may_move=not self._folders.is_searching)
-                if self._reconciler.is_changing:
+                is_resizing = successor is not None and successor.config != self._settings.config
+                may_move = not (self._folders.is_searching or is_resizing)
+                reconciler.note_machines(machines, may_move=may_move)
+                if reconciler.is_changing or supervision.avoided != directory.avoided:
                     self._has_work.set()
-                elif self._supervision.is_settled() and _must_leave(machines):
-                    _log.info("ActorMoved name=%s machine=%s", SUPERVISOR, "any")
-                    end_process(SystemExit())
+                elif now >= level_at and succession.is_even(machines):
+                    level_at = Instant(now + ROUND_MS)
+                    await _level(supervision, leveller, self._ask, now)
+            if self._settings.environment:
+                show_state("SupervisorActor", "changing" if reconciler.is_changing else "watching")
             is_alone = len(seen) == 1 and directory.version
             await asyncio.sleep(_SETTLED_SECONDS if is_alone else _MACHINES_SECONDS)
 
@@ -278,17 +304,20 @@ class SupervisorActor:
         if not (gateways or workers):
             self._folders.is_searching = False
             return
-        staying = {address: one for address, one in machines.items() if one.ends_at is None}
+        staying = {
+            at: one for at, one in machines.items() if one.ends_at is None and one.is_checked
+        }
         claims = await self._folders.search(staying, {*gateways, *workers})
         found = self._supervision.trace(missing, claims, self._clock.now().wall)
         if self._settings.data_folder is None:
             self._supervision.note_ended(workers)
         else:
             # Files come first, so that the doubt lasts until the blocks in them are in force.
-            await asyncio.gather(
-                *(self._fetch_file(one, found[one]) for one in workers if one in found)
-            )
-        stopped = await _in_thread(actor_factory.stopped_machines, directory.ray_nodes)
+            fetched = [
+                one for one in workers if one in found and not machines[found[one]].hindrance
+            ]
+            await asyncio.gather(*(self._fetch_file(one, found[one]) for one in fetched))
+        stopped = await in_thread(actor_factory.stopped_machines, directory.ray_nodes)
         self._supervision.note_ended(
             [one for one, at in gateways.items() if one in found or at in stopped]
         )
@@ -299,8 +328,10 @@ class SupervisorActor:
         if (fetch := self._supervision.plan_fetch(worker, machine)) is None:
             return
         self._fetches[worker] += 1
-        carry = partial(_carry_file, is_copy=fetch.is_copy)
-        if await _in_thread(carry, self._settings, name_of(worker), machine, fetch.heir.host):
+        route, residents = (machine, fetch.heir.host), _residents(self._supervision, self._handles)
+        # A process loses its lock on a file that it reads once more.
+        residents.pop(machine, None)
+        if await self._folders.carry(name_of(worker), route, residents, is_copy=fetch.is_copy):
             await self._ask(seat_of(fetch.heir.name), "read_arrived_files")
         elif self._fetches[worker] < _FETCHES_MAX:
             return  # The worker may still be exiting.
@@ -336,28 +367,29 @@ class SupervisorActor:
                 pass
 
     async def _end(self, name: str) -> None:
-        seat = self._supervision.actors[name][0]
-        described = [one for one in self._supervision.describe() if one.actor == name]
-        hosts = {one.name: one.host for one in described}
+        supervision, seat = self._supervision, self._supervision.actors[name][0]
+        described = [one for one in supervision.describe() if one.actor == name]
         closed: dict[str, list[NodeId]] = {"gateway": [], "worker": []}
         for method, role in (("stop", "gateway"), ("save_and_close", "worker")):
             with contextlib.suppress(TimeoutError, RayError, KeyError):
                 await self._call(self._handles[name], method, timeout_s=_CLOSE_SECONDS)
                 closed[role] = [one.node for one in described if one.role == role]
         # Published before the process falls silent, which then causes no doubt.
-        self._supervision.note_ended(closed["gateway"])
+        supervision.note_ended(closed["gateway"])
+        removal = self._reconciler.plan_removal(name)
         await self._publish_directory()
+        # Before the actor ends, since Ray then gives up a machine that it drains. A file that
+        # stays behind is fetched later.
+        if closed["worker"] and removal is not None:
+            residents = _residents(supervision, self._handles, name)
+            route, except_of = removal
+            if not await self._folders.carry(seat.node_name, route, residents, except_of=except_of):
+                closed["worker"] = []
         with contextlib.suppress(TimeoutError, RayError):
-            await _in_thread(actor_factory.end_actor, name, self._settings.config.zone)
+            await in_thread(actor_factory.end_actor, name, self._settings.config.zone)
             self._handles.pop(name, None)
-            self._supervision.remove(name)
-            source, target = hosts.get(seat.node_name), self._reconciler.machine_for(seat)
-            moves = seat.role == "worker" and source and target and source != target
-            # Ray runs no task on a machine that it drains. Its file is fetched when it returns.
-            if not moves or await _in_thread(
-                _carry_file, self._settings, seat.node_name, source, target
-            ):
-                self._supervision.note_ended(closed["worker"])
+            supervision.remove(name)
+            supervision.note_ended(closed["worker"])
 
     async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Call a method of a seat. Return None if its actor does not answer."""
@@ -392,7 +424,10 @@ class SupervisorActor:
     async def _check_actor(self, name: str) -> bool:
         """Create an actor if necessary and record its descriptions. Return whether it answered."""
         began = self._clock.now().instant
+        had_actor = name in self._handles
         has_answered = await self._poll(name)
+        if had_actor and name not in self._handles:  # It has died, so make the next one at once.
+            has_answered = await self._poll(name)
         if name in self._supervision.actors:
             self._supervision.note_answer(name, began, has_answered=has_answered)
         return has_answered
@@ -410,7 +445,7 @@ class SupervisorActor:
                 self._supervision.learn(description)
             self._never_run.discard(name)
         except (ActorDiedError, ActorUnschedulableError) as error:
-            # Ray will not restart this actor: it was killed, failed to start or has lost its node.
+            # It was killed, failed to start or has lost its machine.
             del self._handles[name]
             has_failed = isinstance(error, ActorDiedError) and error.actor_init_failed
             if has_failed and name not in self._supervision.adopted:
@@ -431,7 +466,7 @@ class SupervisorActor:
     async def _describe(self, name: str) -> list[Description]:
         """Ask an actor again and again, and return the first answer.
 
-        Ray holds a call to a restarting actor for up to 2 s and then fails it, even if the new
+        Ray holds a call to a starting actor for up to 2 s and then fails it, even if the new
         process has started meanwhile. That process serves nothing until it gets the directory.
         """
         silent_ms = self._supervision.silent_ms(name, self._clock.now().instant) or 0
@@ -451,18 +486,19 @@ class SupervisorActor:
         """Get an actor's handle. Return False if it is gone, and is not wanted or has to wait."""
         settings, first = self._settings, name in self._never_run
         with contextlib.suppress(ValueError):
-            self._handles[name] = await _in_thread(
+            self._handles[name] = await in_thread(
                 actor_factory.find_actor, name, settings.config.zone
             )
             return True
         if name in actors_of(settings.config) and (machine := await self._place(name)):
             create = partial(_create_node, name, settings, first=first, machine=machine)
-            self._handles[name] = await _in_thread(create)
+            self._handles[name] = await in_thread(create)
         return name in self._handles
 
     async def _place(self, name: str) -> str | None:
-        machines = await _in_thread(actor_factory.machines, self._settings.config)
-        answers = []
+        listed = await in_thread(actor_factory.machines, self._settings.config)
+        used, now = self._supervision.directory.ray_nodes.values(), self._clock.now().instant
+        machines, answers = self._machines.judged(listed, used, now), []
         if lost := self._reconciler.lost_machine(name, machines):
             workers = [one for one in self._supervision.describe() if one.role == "worker"]
             calls = (
@@ -533,14 +569,14 @@ class _Record:
 
     def __init__(self, settings: Settings) -> None:
         self._zone = settings.config.zone
-        #: Tells the record of this supervisor from that of a predecessor or an earlier cluster.
-        self._author = f"{settings.generation}/{settings.order.number}\n".encode()
+        #: Tells it from the record of another release, or of an earlier cluster.
+        self._author = f"{settings.generation}/\n".encode()
         self._version = 0
         self._writing: asyncio.Future[None] | None = None
 
     async def read(self) -> Directory:
-        """Return the directory that an earlier incarnation has written, or an empty one."""
-        found = await _in_thread(actor_factory.stored, self._KEY, self._zone) or b""
+        """Return the directory that an earlier supervisor has written, or an empty one."""
+        found = await in_thread(actor_factory.stored, self._KEY, self._zone) or b""
         if not found.startswith(self._author):
             return Directory()
         return Directory.from_bytes(found.removeprefix(self._author))
@@ -559,65 +595,41 @@ class _Record:
         self._version = directory.version
 
 
-class _Folders:
-    """Reads the claims on the machines. That starts a process on each, so it keeps the answers."""
-
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        #: {Ray node: the search of its folder}, since the latest of `_sought` went missing.
-        self._searches: dict[str, asyncio.Future[list[Claim] | None]] = {}
-        self._sought: Collection[NodeId] = ()
-        #: Whether the latest result lacked a machine.
-        self.is_searching = False
-
-    async def search(
-        self, machines: Mapping[str, Machine], sought: set[NodeId]
-    ) -> dict[str, list[Claim]]:
-        """Return the claims on each machine that has answered. A silent one delays no other."""
-        known = self._searches if sought.issubset(self._sought) else {}
-        self._sought, self._searches = (
-            sought,
-            {
-                one.ray_node: known.get(one.ray_node) or asyncio.ensure_future(self._read(one))
-                for one in machines.values()
-            },
-        )
-        if self._searches:
-            await asyncio.wait(self._searches.values(), timeout=_CALL_SECONDS)
-        found = {}
-        for address, one in machines.items():
-            if self._searches[one.ray_node].done():
-                claims = self._searches[one.ray_node].result()
-                found[address] = claims or []
-                if claims is None or any(c.node in sought and not c.has_ended for c in claims):
-                    del self._searches[one.ray_node]
-        self.is_searching = len(found) < len(machines)
-        return found
-
-    async def _read(self, machine: Machine) -> list[Claim] | None:
-        settings = self._settings
-        if settings.data_folder is None or not machine.is_wanted:
-            return []
-        run = partial(actor_factory.run_on, machine.ray_node, read_claims, settings=settings)
-        with contextlib.suppress(TimeoutError, RayError):
-            return list(await _in_thread(run, Path(settings.data_folder), settings.config.zone))
-        return None
+async def _order_successor(settings: Settings) -> None:
+    """Create a supervisor, which ends this one as it takes over. Take back one that fails."""
+    _log.info("SuccessorOrdered number=%s nodes=%s", settings.order.number, settings.config.nodes)
+    with contextlib.suppress(ValueError):  # A command was first.
+        successor = await in_thread(actor_factory.create_supervisor, SupervisorActor, settings)
+        try:
+            await asyncio.wait_for(successor.process_id.remote(), READY_SECONDS)
+        except (TimeoutError, RayError) as error:
+            _log.error("SuccessorFailed reason=%r", repr(error))
+            name = actor_factory.supervisor_name(settings.order.number)
+            await in_thread(actor_factory.end_actor, name, settings.config.zone)
+    await asyncio.sleep(_SETTLED_SECONDS)
 
 
-def _must_leave(machines: Mapping[str, Machine]) -> bool:
-    """Return whether Ray drains this process's machine, and can restart it on another."""
-    draining = [address for address, one in machines.items() if one.ends_at is not None]
-    return (
-        bool(draining)
-        and ray_node() in draining
-        and any(one.is_wanted for one in machines.values())
-    )
+async def _level(
+    supervision: Supervision, leveller: Leveller, ask: Callable[..., Awaitable[Any]], now: Instant
+) -> None:
+    """Have the gateways with too many clients send some away."""
+    urls = {one.name: one.url for one in supervision.directory.gateways}
+    states = await asyncio.gather(*(ask(seat_of(name), "seat_state") for name in urls))
+    for one in leveller.plan(dict(zip(urls, states, strict=True)), urls, now):
+        _log.info("ClientsLevelled seat=%s count=%s", one.gateway, one.clients)
+        await ask(seat_of(one.gateway), "shed", one.clients, one.spread_ms, one.to)
 
 
-async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
-    """Make a blocking call to Ray's control service. The event loop has other actors to check."""
-    async with asyncio.timeout(_RAY_SECONDS):
-        return await asyncio.to_thread(function, *arguments)
+def _residents(
+    supervision: Supervision, handles: Mapping[str, Any], first: str = ""
+) -> dict[str, Resident]:
+    """Return a worker that answers on each machine with one, if possible that of `first`."""
+    workers = (one for one in supervision.describe() if one.role == "worker")
+    return {
+        one.host: (handles[one.actor], seat_of(one.name))
+        for one in sorted(workers, key=lambda one: one.actor == first)
+        if one.actor in handles and one.actor not in supervision.silent
+    }
 
 
 def _create_node(name: str, settings: Settings, *, first: bool, machine: str) -> "ActorHandle[Any]":
@@ -625,30 +637,6 @@ def _create_node(name: str, settings: Settings, *, first: bool, machine: str) ->
     from presence_actors.actors.node import NodeActor  # noqa: PLC0415
 
     return actor_factory.create_actor(NodeActor, name, settings, first=first, machine=machine)
-
-
-def _carry_file(
-    settings: Settings, worker: NodeName, source: str, target: str, *, is_copy: bool = False
-) -> bool:
-    """Move or copy a stopped worker's files to another machine. Return False on failure."""
-    if settings.data_folder is None:
-        return True
-    path = path_of(Path(settings.data_folder), worker)
-    carry = copy_file if is_copy else move_file
-    try:
-        nodes = actor_factory.machine_addresses()
-        run_on = partial(actor_factory.run_on, settings=settings)
-        for name, _ in run_on(nodes[source], list_files, path.parent, settings.config.zone):
-            if name == path.name:
-                carry(path, nodes[source], nodes[target], run_on)
-            elif name.startswith(f"{path.stem}."):
-                # Fetched for it, and not yet handed over. Another worker may have taken it.
-                with contextlib.suppress(FileLocked):
-                    carry(path.with_name(name), nodes[source], nodes[target], run_on)
-    except (DiskError, RayError, KeyError) as error:
-        _log.warning("FileLeftBehind path=%s machine=%s reason=%r", path, source, repr(error))
-        return False
-    return True
 
 
 def _log_progress(before: Change | None, after: Change | None, step: Step | None) -> None:

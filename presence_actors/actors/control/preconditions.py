@@ -101,7 +101,7 @@ def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Director
     gateways = {entry.name for entry in directory.gateways}
     gateways.update(seat.node_name for seat in seats_of(ordered, "gateway"))
     links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
-    ports: set[int] = set()
+    ports = {ordered.pool_port} if ordered.pool_port else set()
     for seat in seats_of(config):
         if seat.node_name in gateways:
             ports.add(config.port + seat.index)
@@ -113,6 +113,8 @@ def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Director
 def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
     for index in range(config.gateways if config.port else 0):
         yield "port", config.host, config.port + index
+    if config.pool_port:
+        yield "port", config.host, config.pool_port
     # A link host other than loopback may be on another machine, so only the workers can check it.
     if config.link_port and is_loopback(config.link_host):
         for index in range(config.workers):

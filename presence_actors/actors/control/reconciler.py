@@ -5,12 +5,13 @@ This module does no I/O. The progress is kept in the directory, where a later su
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from presence_actors.actors.control.spreading import (
     Move,
     is_lost_to_most,
     next_move,
+    refuges,
     sound_machines,
     urgent_moves,
 )
@@ -60,6 +61,14 @@ STALL_MS: Final = 90_000
 _MOVE_SPREAD_MS: Final = 2_000
 
 
+class Removal(NamedTuple):
+    """Takes a worker's files from one machine to another."""
+
+    route: tuple[str, str]
+    #: On a machine that is given up, all files go, except those of the workers that still run.
+    except_of: list[NodeName] | None
+
+
 class Reconciler:
     """Decides the next step from the running cluster to the wanted one.
 
@@ -101,12 +110,16 @@ class Reconciler:
     def note_machines(self, machines: Mapping[str, Machine], *, may_move: bool = True) -> None:
         """Plan to move an actor if it is on an unwanted machine, or on a crowded one."""
         self._live = machines
-        wanted = [address for address, one in machines.items() if one.is_wanted]
-        if self._move is not None and self._move.machine not in wanted:
+        self._supervision.avoided = {
+            at: one.hindrance for at, one in machines.items() if one.hindrance
+        }
+        usable = [address for address, one in machines.items() if one.is_usable]
+        if self._move is not None and self._move.machine not in usable:
             self._move = None
         if may_move and not self.is_changing and self._supervision.is_settled():
             described, homes = self._supervision.describe(), self._layout.hosts
-            self._move = next_move(described, wanted, homes, machines.keys() - wanted)
+            unwanted = [address for address, one in machines.items() if not one.is_wanted]
+            self._move = next_move(described, usable, homes, unwanted)
 
     def take_urgent_moves(self, now: Now) -> list[Move]:
         """Return the actors to stop and start again at once, and remember where they start."""
@@ -122,8 +135,28 @@ class Reconciler:
     def machine_for(self, seat: Seat) -> str | None:
         """Return where a seat's actor should start: where it ran, since its file is there."""
         name, directory = seat.node_name, self._supervision.directory
-        return (
-            self._machines.get(name) or directory.machine_of(name) or self._layout.hosts.get(name)
+        chosen = self._machines.get(name) or directory.destinations.get(name)
+        return chosen or directory.machine_of(name) or self._layout.hosts.get(name)
+
+    def plan_removal(self, actor: str) -> Removal | None:
+        """Return how an actor that stops takes its files to another machine, if it does."""
+        supervision, live = self._supervision, self._live
+        described, seats = supervision.describe(), supervision.actors[actor]
+        source = next((one.host for one in described if one.actor == actor), None)
+        target = self.machine_for(seats[0])
+        if target and target in live and not live[target].is_wanted:
+            # As in a rolling restart, during which Ray has begun to drain its machine.
+            others = refuges(described, live, supervision.silent)
+            target = min(others, key=self._load(seats[0]).__getitem__, default=None)
+        if not (source and target) or target == source:
+            return None
+        self._bind(actor, target)
+        supervision.note_destination(seats, target)
+        if source not in live or live[source].is_wanted:
+            return Removal((source, target), None)
+        there = (one for one in described if one.host == source and one.actor != actor)
+        return Removal(
+            (source, target), [o.name for o in there if o.actor not in supervision.silent]
         )
 
     def lost_machine(self, actor: str, machines: Mapping[str, Machine]) -> str | None:
@@ -143,26 +176,29 @@ class Reconciler:
             answers: The workers' testimony, if the actor has a `lost_machine`.
         """
         supervision, seat = self._supervision, self._supervision.actors[actor][0]
-        wanted = [address for address, one in machines.items() if one.is_wanted]
+        usable = [address for address, one in machines.items() if one.is_usable]
         lost = self.lost_machine(actor, machines)
-        if not wanted or (
-            lost and not is_lost_to_most(lost, wanted, supervision.directory, answers)
+        if not usable or (
+            lost and not is_lost_to_most(lost, usable, supervision.directory, answers)
         ):
             return None
         home = self._layout.hosts.get(Seat(seat.zone, "worker", seat.index).node_name)
-        if (last := self.machine_for(seat)) is None:
-            # Round-robin, so that two replicas rarely share a machine.
-            machine = wanted[seat.index % len(wanted)]
+        if (last := self.machine_for(seat)) is None and not supervision.directory.workers:
+            # Round-robin, so that two replicas rarely share a machine, and each finds its file.
+            machine = usable[seat.index % len(usable)]
         else:
-            peers = (
-                seats[0] for seats in supervision.actors.values() if seats[0].role == seat.role
-            )
-            load = Counter(map(self.machine_for, peers))
-            sound = sound_machines(supervision.describe(), machines, supervision.silent) or wanted
-            known = (one for one in (last, home) if one is not None and one in wanted)
-            machine = next(known, min(sound, key=load.__getitem__))
+            sound = sound_machines(supervision.describe(), machines, supervision.silent) or usable
+            known = (at for at in (last, home) if at and at in machines and machines[at].is_wanted)
+            machine = next(known, min(sound, key=self._load(seat).__getitem__))
+        if machine not in usable:
+            return None  # It has just returned, and is being checked.
         self._bind(actor, machine)
         return machine
+
+    def _load(self, seat: Seat) -> Counter[str | None]:
+        """Return how many actors of a seat's kind each machine has, or is about to get."""
+        firsts = (seats[0] for seats in self._supervision.actors.values())
+        return Counter(self.machine_for(one) for one in firsts if one.role == seat.role)
 
     def _bind(self, actor: str, machine: str) -> None:
         self._machines |= {seat.node_name: machine for seat in self._supervision.actors[actor]}

@@ -1,8 +1,8 @@
 """Decides which actor moves to another machine, so that the machines share the actors evenly.
 
-Ray restarts an actor only on its own machine. It cannot tell a lost machine from a head that is cut
-off, and would start twins of healthy nodes, which take their links and lack their files. So all
-moves are the supervisor's. This module does no I/O.
+Ray cannot tell a lost machine from a head that is cut off, and would start twins of healthy nodes,
+which take their links and lack their files. So all moves are the supervisor's. This module does no
+I/O.
 """
 
 from collections import Counter
@@ -22,6 +22,7 @@ __all__ = [
     "Move",
     "is_lost_to_most",
     "next_move",
+    "refuges",
     "sound_machines",
     "urgent_moves",
 ]
@@ -29,7 +30,7 @@ __all__ = [
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
 #: This long before Ray ends a machine that it drains, the remaining actors leave all at once.
-LAST_CALL_MS: Final = 12_000
+LAST_CALL_MS: Final = 15_000
 #: How long a machine must have gone unheard before its actors start elsewhere. After a long cut,
 #: Ray restarts on all machines that it had given up, and those are back within this time.
 UNHEARD_MS: Final = 20_000
@@ -137,7 +138,8 @@ def urgent_moves(
 ) -> list[Move]:
     """Return the moves that wait neither for each other nor for a healthy cluster.
 
-    An actor whose machine is about to end had better stop in order, which leaves no doubt.
+    An actor whose machine is about to end had better stop in order, which leaves no doubt. It takes
+    its file along, since that may have the last copy of a shard.
 
     Args:
         described: The latest description of every seat.
@@ -146,7 +148,7 @@ def urgent_moves(
         wall: The current time.
     """
     answering = [one for one in described if one.actor not in silent]
-    targets = sound_machines(described, machines, silent)
+    targets = refuges(described, machines, silent)
 
     def is_ending(one: Description) -> bool:
         ends_at = machines[one.host].ends_at if one.host in machines else None
@@ -155,13 +157,25 @@ def urgent_moves(
     return _to_emptiest(answering, targets, is_ending) if targets else []
 
 
+def refuges(
+    described: Sequence[Description], machines: Mapping[str, Machine], silent: Collection[str]
+) -> list[str]:
+    """Return where the file of a worker in a hurry is safest: beside an actor that runs.
+
+    That actor stores it at once, and takes it along if its own machine is the next to go.
+    """
+    sound = sound_machines(described, machines, silent)
+    running = {one.host for one in described if one.role == "worker" and one.actor not in silent}
+    return [at for at in sound if at in running] or sound
+
+
 def sound_machines(
     described: Sequence[Description], machines: Mapping[str, Machine], silent: Collection[str]
 ) -> list[str]:
-    """Return the wanted machines, without those whose actors are all silent."""
+    """Return the usable machines, without those whose actors are all silent."""
     hosts = {one.host for one in described}
     doubtful = hosts - {one.host for one in described if one.actor not in silent}
-    return [at for at, one in machines.items() if one.is_wanted and at not in doubtful]
+    return [at for at, one in machines.items() if one.is_usable and at not in doubtful]
 
 
 def _by_kind(described: Sequence[Description]) -> tuple[list[Description], list[Description]]:

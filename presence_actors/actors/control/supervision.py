@@ -97,6 +97,8 @@ class Supervision:
         #: Set by `set_plan`. Until then the layout stays as it is.
         self._wish: Wish | None = None
         self._change: Change | None = None
+        #: {machine on which no node can start: why}, for the next directory.
+        self.avoided: dict[str, str] = {}
 
     @property
     def directory(self) -> Directory:
@@ -287,6 +289,14 @@ class Supervision:
         )
         self._set_rosters(roster, files)
 
+    def note_destination(self, seats: Iterable[Seat], machine: str) -> None:
+        """Record where stopping seats go, so that a later supervisor starts them by their file."""
+        before = self._directory
+        destinations = before.destinations | {seat.node_name: machine for seat in seats}
+        self._directory = msgspec.structs.replace(
+            before, version=before.version + 1, destinations=destinations
+        )
+
     @staticmethod
     def missing(directory: Directory, live: Collection[str]) -> Missing:
         """Return the incarnations that are replaced, or whose machines Ray has given up."""
@@ -437,6 +447,13 @@ class Supervision:
             ray_nodes={at: ray_nodes[at] for at in roster.running.values() if ray_nodes.get(at)},
             files=files,
             racks={at: racks[at] for at in files.running.values() if racks.get(at)},
+            avoided=dict(self.avoided),
+            destinations={
+                name: at
+                for name, at in before.destinations.items()
+                if name in self._kept_seats()
+                if name not in self._described or self._described[name].trouble
+            },
         )
         renewed = msgspec.structs.replace(renewed, roster=self._with_leases(roster, renewed))
         if renewed == before:

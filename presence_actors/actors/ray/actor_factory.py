@@ -3,16 +3,19 @@
 No other module calls `ray.remote`.
 """
 
+import asyncio
 import contextlib
+import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import GetTimeoutError, RayError
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from presence_actors.actors.directory import SUPERVISOR, Machine, actors_of
+from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Settings, namespace_of
 from presence_actors.config import ClusterConfig
 
@@ -23,6 +26,8 @@ if TYPE_CHECKING:
 #: all is placed at random, so each requests one byte.
 _RESOURCES: Final = {"num_cpus": 0, "memory": 1}
 _TASK_SECONDS: Final = 120.0
+#: Timeout of each call to Ray's control service, which may start a process.
+_RAY_SECONDS: Final = 30.0
 #: The label with which `deploy/ray-node` identifies a machine's Ray across restarts.
 _MACHINE_LABEL: Final = "presence-machine"
 #: The labels that tell nodes apart. The last two also match a node after its restart.
@@ -42,7 +47,7 @@ def create_actor(
         name: A name from `actors_of`.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
-        machine: The address of the only machine on which Ray may start and restart it.
+        machine: The address of the only machine on which Ray may start it.
 
     Raises:
         ValueError: Ray has no such machine.
@@ -52,7 +57,8 @@ def create_actor(
         raise ValueError(machine)
     # The actor ends with its node. The supervisor decides whether another may take its place.
     there = NodeAffinitySchedulingStrategy(nodes[machine]["NodeID"], soft=False)
-    options |= {"scheduling_strategy": there}
+    # When memory runs short, Ray first kills what it would restart. So the supervisor does that.
+    options |= {"scheduling_strategy": there, "max_restarts": 0}
     seats, home = actors_of(settings.config)[name], machine if len(nodes) > 1 else ""
     return _create(kind, options, seats, settings, first=first, home=home)
 
@@ -74,8 +80,10 @@ def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
     Raises:
         ValueError: A supervisor for this order exists, because another command was first.
     """
-    number = settings.order.number
-    options = _options(supervisor_name(number), settings) | _selecting(*_selectors(settings.config))
+    number, selectors = settings.order.number, _selectors(settings.config)
+    if fit := settings.order.machines:
+        selectors.insert(0, {_NODE_LABELS[0]: f"in({','.join(fit)})"})
+    options = _options(supervisor_name(number), settings) | _selecting(*selectors)
     # Ray files methods under their class's name. A successor that looks this supervisor up would
     # replace its own methods with these, and with errors if its release lacks one of them.
     named = type(f"{kind.__name__}_{number}", (kind,), {"__module__": kind.__module__})
@@ -159,13 +167,24 @@ def run_on(
     function: Callable[..., Any],
     *arguments: object,
     settings: Settings | None = None,
+    timeout_s: float = _TASK_SECONDS,
 ) -> Any:  # noqa: ANN401
     """Call a function on a Ray node, in the environment of `settings` if given."""
     task: Any = ray.remote(function)
     there = NodeAffinitySchedulingStrategy(machine, soft=False)
-    options = {} if settings is None else _environment(settings)
+    options = _environment(settings) if settings else _without_own_python()
     call = task.options(num_cpus=0, scheduling_strategy=there, **options).remote(*arguments)
-    return ray.get(call, timeout=_TASK_SECONDS)
+    try:
+        return ray.get(call, timeout=timeout_s)
+    except GetTimeoutError:
+        ray.cancel(call)
+        raise
+
+
+async def in_thread(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
+    """Make a blocking call to Ray from an event loop, or raise `TimeoutError`."""
+    async with asyncio.timeout(_RAY_SECONDS):
+        return await asyncio.to_thread(function, *arguments)
 
 
 def find_actor(name: str, zone: str) -> "ActorHandle[Any]":
@@ -263,4 +282,13 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
 
 def _environment(settings: Settings) -> dict[str, Any]:
     """Return the options for the release's environment. Ray's own has processes in stock."""
-    return {"runtime_env": settings.release.for_ray()} if settings.has_own_environment else {}
+    environment = json.loads(settings.environment or "{}")
+    environment |= settings.release.for_ray() if settings.has_own_environment else {}
+    return {"runtime_env": environment} if environment else {}
+
+
+def _without_own_python() -> dict[str, Any]:
+    """Return the options with which a task does not inherit a Python that its machine may lack."""
+    has_own = ray.get_runtime_context().runtime_env.get("py_executable")
+    is_inherited = has_own and not this_release().is_shipped
+    return {"runtime_env": {"py_executable": ""}} if is_inherited else {}

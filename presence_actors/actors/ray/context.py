@@ -1,5 +1,6 @@
 """Looks up this process's node, addresses and restart state in Ray."""
 
+import contextlib
 import os
 import warnings
 from typing import Any, Final
@@ -20,6 +21,21 @@ def ray_node() -> str:
 def ray_node_id() -> str:
     """Return the id of this process's Ray node. Each start of Ray has a new one."""
     return str(ray.get_runtime_context().get_node_id())
+
+
+def job_environment() -> dict[str, Any]:
+    """Return the runtime environment of this process, with the addresses of its uploaded files."""
+    return dict(ray.get_runtime_context().runtime_env)
+
+
+def show_state(kind: str, state: str) -> None:
+    """Set this process's title, which Ray's dashboard shows. Each call of an actor resets it.
+
+    Ray labels its own metrics with the title, so the states must be few.
+    """
+    library: Any = ray._raylet  # noqa: SLF001
+    with contextlib.suppress(AttributeError):  # A later Ray may lack it.
+        library.setproctitle(f"ray::{kind}({state})")
 
 
 def rack(config: ClusterConfig) -> str:

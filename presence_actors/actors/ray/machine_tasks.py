@@ -1,39 +1,34 @@
-"""Reaches the disks of a Ray's machines: checks the release, moves record files, reads the log."""
+"""Reaches the disks of a Ray's machines: moves record files, and reads the log."""
 
-import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
-import msgspec
 from ray.exceptions import RayError
 
 from presence_actors.actors.ray import actor_factory, connection
-from presence_actors.actors.release import Installation, this_installation, this_release
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
 from presence_actors.runtime.logs.files import Cursor, read_after
 from presence_actors.storage import moving
-from presence_actors.storage.errors import DiskError
+from presence_actors.storage.errors import DiskError, FileLocked
 from presence_actors.storage.other_zones import FolderUse, use_of
+from presence_actors.storage.worker_disk import path_of
 
 __all__ = [
     "MachineLogs",
+    "carry_files",
     "collect_files",
     "copy_file",
     "has_served",
     "move_file",
-    "needs_own_environment",
-    "require_installed",
     "require_machines",
     "uses_of",
 ]
-
-_REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
-#: The exit status of a shell that does not find the program.
-_NOT_FOUND: Final = 127
 
 
 def require_machines(config: ClusterConfig) -> None:
@@ -45,43 +40,8 @@ def require_machines(config: ClusterConfig) -> None:
         )
 
 
-def require_installed(config: ClusterConfig) -> None:
-    """Check that every machine has this release at the same path, with the same Ray and Python.
-
-    Raises:
-        UsageError: A machine does not. The message names it and the difference.
-    """
-    machines = actor_factory.wanted_machines(config)
-    with ThreadPoolExecutor() as threads:
-        errors = list(threads.map(_find_error, machines, machines.values()))
-    if error := next(filter(None, errors), None):
-        raise error
-
-
-def needs_own_environment(config: ClusterConfig) -> bool:
-    """Return whether Ray may run in another environment, while all machines have this release's.
-
-    Beside a release of `deploy/install` is the link `current`, from which Ray starts. After a
-    reboot that may be another release, and the processes must not change with it.
-    """
-
-    def prefix() -> str:
-        return sys.prefix
-
-    is_fixed = not (Path(sys.prefix).parent.parent / "current").is_symlink()
-    with connection.translated("a machine"):
-        machines = actor_factory.wanted_machines(config).values()
-        if is_fixed and all(actor_factory.run_on(one, prefix) == prefix() for one in machines):
-            return False
-    try:
-        require_installed(config)
-    except UsageError:
-        return False
-    return True
-
-
-def has_served(settings: Settings) -> bool:
-    """Return whether the data folder of a machine shows an earlier run of the zone."""
+def has_served(settings: Settings, machines: Iterable[str]) -> bool:
+    """Return whether the data folder of one of these Ray nodes shows an earlier run of the zone."""
     if settings.data_folder is None:
         return False
     folder, config = Path(settings.data_folder), settings.config
@@ -92,37 +52,7 @@ def has_served(settings: Settings) -> bool:
         )
 
     with connection.translated(f"a machine of cluster {config.zone}"), ThreadPoolExecutor() as pool:
-        return any(pool.map(ask, actor_factory.wanted_machines(config).values()))
-
-
-def _find_error(address: str, machine: str) -> UsageError | None:
-    # Ray sends a local function with its code, so Ray's own environment needs no package of ours.
-    def run(command: str) -> tuple[int, str]:
-        import subprocess  # noqa: PLC0415
-
-        return subprocess.getstatusoutput(command)  # noqa: S605  # quoted by `Release.command`
-
-    release, ours = this_release(), this_installation()
-    with connection.translated(f"machine {address}"):
-        status, output = actor_factory.run_on(machine, run, release.command(_REPORT))
-    last_line = output.rpartition("\n")[2]
-    install = "install this release at the same path on every machine"
-    if status == _NOT_FOUND:
-        return UsageError(f"machine {address} has no {release.python}", remedy=install)
-    if status:
-        return UsageError(f"{release.python} fails on {address}: {last_line}", remedy=install)
-    theirs = msgspec.json.decode(last_line, type=Installation)
-    if (theirs.ray, theirs.python) != (ours.ray, ours.python):
-        return UsageError(
-            f"{release.python} on {address} has Ray {theirs.ray} on Python {theirs.python}, and "
-            f"the cluster Ray {ours.ray} on Python {ours.python}",
-            remedy="install the same there; to change either, see docs/changes.md",
-        )
-    if theirs.digest != ours.digest:
-        return UsageError(
-            f"{release.folder} on {address} has other code than release {release}", remedy=install
-        )
-    return None
+        return any(pool.map(ask, machines))
 
 
 class RunOn(Protocol):
@@ -177,6 +107,33 @@ def uses_of(folder: Path, zone: str, machines: Sequence[str], run_on: RunOn) -> 
     """Return what the data folder of each machine shows of this zone, and of others."""
     with ThreadPoolExecutor() as threads:
         return list(threads.map(lambda one: run_on(one, use_of, folder, zone), machines))
+
+
+def carry_files(
+    folder: Path,
+    worker: NodeName,
+    route: tuple[str, str],
+    run_on: RunOn,
+    *,
+    is_copy: bool = False,
+    except_of: Collection[NodeName] | None = None,
+) -> None:
+    """Move or copy a stopped worker's file, and those fetched for it, from one machine to another.
+
+    With `except_of`, the zone's other files go too, unless they belong to one of these workers.
+
+    Raises:
+        DiskError: A file cannot be read, or its copy stored.
+    """
+    own, carry = path_of(folder, worker), copy_file if is_copy else move_file
+    staying = tuple(f"{path_of(folder, one).stem}." for one in except_of or ())
+    for name, _ in run_on(route[0], moving.list_files, folder, zone_of(worker)):
+        is_other = except_of is not None and not name.startswith(staying)
+        if name == own.name:
+            carry(own, *route, run_on)
+        elif is_other or name.startswith(f"{own.stem}."):
+            with suppress(FileLocked):  # Another worker has taken it.
+                carry(folder / name, *route, run_on)
 
 
 def copy_file(path: Path, source: str, target: str, run_on: RunOn) -> None:

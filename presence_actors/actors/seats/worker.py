@@ -1,6 +1,7 @@
 """Hosts a worker: the replicas of several shards."""
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -163,6 +164,10 @@ class HostedWorker(HostedSeat):
         """Take over the files that the supervisor has brought from other machines."""
         if self._disk is not None and self._has_read:
             self._disk.read_arrived()
+
+    async def run_beside(self, function: Callable[..., object], *arguments: object) -> object:
+        """Call a function on this machine for the supervisor. Ray runs no task on one it drains."""
+        return await asyncio.to_thread(function, *arguments)
 
     def answer_lease(self, _node: str, _echo: None) -> LeaseAnswer:
         """Tell the supervisor when each gateway was last heard here."""

@@ -42,6 +42,7 @@ _APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
 _STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
 _SIZES: Final = ("nodes", "workers", "gateways", "replicas")
+_POOL: Final = "nodes_per_machine"
 _RELEASE: Final = "release"
 
 
@@ -109,7 +110,8 @@ def field_of(settings: object, option: Option) -> Any:  # noqa: ANN401  # by its
 def values_of(settings: "Settings") -> Values:
     """Return the values that give these settings, without the options for secrets."""
     config = settings.config
-    implied = _APART if config.nodes else ("nodes",)
+    implied: tuple[str, ...] = _APART if config.nodes else ("nodes",)
+    implied += ("nodes",) if config.nodes_per_machine else (_POOL,)
     values = {
         option.name: Value(field_of(settings, option))
         for option in _STORED
@@ -131,6 +133,7 @@ def overlaid(lower: Values, upper: Values) -> Values:
     replaced = {
         *(_APART if "nodes" in upper else ()),
         *(("nodes",) if upper.keys() & _APART else ()),
+        *(("nodes", *_APART) if upper.get(_POOL, Value(0)).value else ()),
     }
     return {key: value for key, value in lower.items() if key not in replaced} | upper
 
@@ -200,6 +203,8 @@ class GivenOptions:
             },
         )
         present = values_of(running)
+        if running.config.nodes_per_machine:  # A pool that ends keeps its size.
+            present["nodes"] = Value(running.config.nodes)
         if "times" in {*self.values, *dropped}:
             times = self.values.get("times", Value(Times.DEFAULT)).value
             knobs = msgspec.structs.asdict(_with_times(running.config, times))
@@ -235,6 +240,9 @@ class GivenOptions:
         key_files = dict(base.key_files)
         with self.located_errors():
             config = _config_of({key: given.value for key, given in values.items()}).check()
+            if config.nodes_per_machine and "nodes" in self.values:
+                constraint = "cannot be combined with nodes_per_machine, which sets it; remove one"
+                raise ConfigError("nodes", config.nodes, constraint)
         for option in _STORED:
             if option.path[0] == "config" or option.name not in values:
                 continue

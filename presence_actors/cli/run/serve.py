@@ -31,6 +31,7 @@ _CLUSTER_OPTIONS: Final = (
     "address",
     "workers",
     "gateways",
+    "nodes_per_machine",
     "faults",
     "machine_label",
     "rack_label",
