@@ -24,6 +24,8 @@ const SUBPROTOCOL = "presence.v1.json"
 const QUICK_MS = 1_000
 const JITTER_MS = 10_000
 const GREETING_MS = 5_000
+/** With more attempts in the grace period, each would be too short for a handshake. */
+const GRACE_ATTEMPTS_MAX = 12
 /** The limits of one attempt and of the backoff, unless the welcome has one for both. */
 const GREETING_MS_MAX = 20_000
 const BACKOFF_MS_MAX = 60_000
@@ -1102,9 +1104,9 @@ class Client extends Emitter {
     this.#urls = [...new Set([...this.#given, ...learnt])]
   }
 
-  /** Cap a delay so that each known gateway can be tried within the grace period. */
+  /** Cap a delay so that each known gateway, or enough of many, can be tried within the grace period. */
   #withinGrace(ms) {
-    return Math.min(ms, this.#graceMs / 2 / this.#urls.length)
+    return Math.min(ms, this.#graceMs / 2 / Math.min(this.#urls.length, GRACE_ATTEMPTS_MAX))
   }
 
   get #graceMs() {

@@ -58,3 +58,15 @@ test("the client waits after both addresses have failed", async () => {
   await peer.pass(2000)
   assert.equal(peer.socket.url, "ws://one/presence/ws")
 })
+
+test("an attempt has time for a handshake, however many gateways there are", async () => {
+  const peer = new Peer()
+  await peer.stand({ grace_ms: 15_000, gateways: Array.from({ length: 64 }, (_, index) => `ws://g${index}`) })
+  await peer.lose()
+  await peer.pass(313)
+  assert.equal(peer.sockets.length, 2)
+  await peer.pass(600)
+  assert.equal(peer.socket.isClosed, false)
+  await peer.pass(50)
+  assert.equal(peer.socket.isClosed, true)
+})

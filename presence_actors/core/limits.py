@@ -40,6 +40,7 @@ __all__ = [
     "GATEWAYS_TRACKED_MAX",
     "GOSSIP_LISTED_MAX",
     "GOSSIP_ROWS_MAX",
+    "GRACE_ATTEMPTS_MAX",
     "GUEST_LEASE_MS_MIN",
     "HANDOVER_ROWS_MAX",
     "HELLO_WAIT_MS_MIN",
@@ -185,6 +186,9 @@ RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
 #: to finish within `reconnect_jitter_ms`, and well before their grace periods expire.
 RECONNECTS_PER_SECOND: Final = 400
+#: The most gateways among which a client divides its grace period. With more, an attempt would be
+#: too short for a handshake. `welcome` then lists them at random, since neighbours fail together.
+GRACE_ATTEMPTS_MAX: Final = 12
 #: How long a `hello` may wait for admission, however many gateways share a client's grace period.
 HELLO_WAIT_MS_MIN: Final = 500
 #: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if

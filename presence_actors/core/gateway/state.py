@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.contract import Rng
 from presence_actors.core.gateway.access.credentials import Revocations
@@ -14,6 +16,7 @@ from presence_actors.core.gateway.upstream.shard import PendingAcks
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.limits import GRACE_ATTEMPTS_MAX
 
 __all__ = ["GatewayState"]
 
@@ -39,6 +42,8 @@ class GatewayState(Context):
         self.rng = rng
         #: The URL of each gateway of the zone, sorted by name.
         self.urls: dict[NodeName, str] = {}
+        #: The same as `welcome` lists them.
+        self.listed_urls: list[str] = []
         self.upstreams = Upstreams(
             self, host=host, shards=shards, replicas=replicas, own_worker=own_worker
         )
@@ -51,6 +56,13 @@ class GatewayState(Context):
         self.registry = SessionRegistry(
             self, self.sessions, self.upstreams, self.subscriptions, self.revocations
         )
+
+    def note_urls(self, urls: Mapping[NodeName, str]) -> None:
+        """Record the URLs of the zone's gateways. Behind a proxy, many are equal."""
+        self.urls = dict(sorted(urls.items()))
+        self.listed_urls = list(dict.fromkeys(self.urls.values()))
+        if len(self.listed_urls) > GRACE_ATTEMPTS_MAX:
+            self.listed_urls.sort(key=lambda _: self.rng.random())
 
     def note_closed(self) -> None:
         """Record that no client can get in here at present."""

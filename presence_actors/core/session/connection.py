@@ -10,7 +10,7 @@ from presence_actors.core.contract import Rng
 from presence_actors.core.entries import Activities
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.limits import GRACE_ATTEMPTS_MAX, RESUME_MAX
 from presence_actors.core.session.credentials import AGAIN_MS, again_jitter_ms
 from presence_actors.core.vocabulary import (
     CONFIRMED_CAP,
@@ -56,10 +56,11 @@ class Reaction(enum.Enum):
 class ReconnectPolicy:
     """Decides whether a client dials again, which gateway, and when.
 
-    A *round* tries each known gateway once. The first round fits into the grace period, so that
-    subscribers do not notice the interruption. The backoff lies between rounds, so that a dead
-    gateway costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all
-    reconnect at the same moment. A gateway that names a retry delay is alive, and ends the backoff.
+    A *round* tries each known gateway once. The first round, up to `GRACE_ATTEMPTS_MAX` attempts,
+    fits into the grace period, so that subscribers do not notice the interruption. The backoff lies
+    between rounds, so that a dead gateway costs none. All waits use full jitter. Otherwise the
+    clients of a lost gateway would all reconnect at the same moment. A gateway that names a retry
+    delay is alive, and ends the backoff.
 
     Args:
         urls: The gateways to try, in this order. Others are learnt later.
@@ -93,6 +94,11 @@ class ReconnectPolicy:
     def urls(self) -> list[str]:
         """All known gateways, in the order in which they are tried."""
         return list(dict.fromkeys([*self._given, *self._learnt, self.url]))
+
+    @property
+    def _share_ms(self) -> int:
+        """What the grace period leaves for an attempt of the first round, and for its wait."""
+        return self.grace_ms // (2 * min(len(self.urls), GRACE_ATTEMPTS_MAX))
 
     def learn(self, gateways: list[str], *, more: bool = False) -> None:
         """Replace the gateways learnt so far or, with `more`, add to them."""
@@ -150,7 +156,7 @@ class ReconnectPolicy:
         if not tried:
             self._first_at, self._round_at = self._first_at if rounds else now, now
         self.attempts += 1
-        greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
+        greeting_ms = max(100, min(_GREETING_MS_MAX, self._share_ms))
         limit_ms = self._backoff_ms or _GREETING_MS_LIMIT
         self.greeting_ms = min(greeting_ms << min(rounds, 10), limit_ms)
 
@@ -178,7 +184,7 @@ class ReconnectPolicy:
     ) -> int:
         """Return the wait before the next attempt, given what the gateway sent before it closed."""
         count = len(self.urls)
-        quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
+        quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self._share_ms))
         min_ms = (error.retry_after_ms or 0) if error is not None else 0
         rounds, tried = divmod(self.attempts, count)
         if drained:

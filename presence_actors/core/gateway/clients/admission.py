@@ -200,7 +200,7 @@ class Admission:
             grace_gateway_ms=knobs.grace_gateway_ms,
             server_ms=gateway.now.wall,
             gateway=name_of(gateway.node),
-            gateways=list(gateway.urls.values()),
+            gateways=gateway.listed_urls,
             caps=[MESSAGES_CAP, OWN_CAP],
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
             backoff_ms=knobs.told_backoff_ms,

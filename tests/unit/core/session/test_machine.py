@@ -444,6 +444,17 @@ def test_only_a_gateway_in_use_chooses_the_next_one() -> None:
     assert policy.url == "ws://b/ws"
 
 
+def test_an_attempt_has_time_for_a_handshake_however_many_gateways_there_are() -> None:
+    policy = ReconnectPolicy([f"ws://g{index}/ws" for index in range(64)], Knobs(), Random(1))
+    spent_ms = 0
+    for _ in range(12):
+        spent_ms += policy.note_lost(Instant(spent_ms), drained=False)
+        policy.begin(Instant(spent_ms))
+        assert policy.greeting_ms > 600
+        spent_ms += policy.greeting_ms
+    assert spent_ms < Knobs().grace_connection_ms
+
+
 def test_close_1012_without_goaway_uses_the_configured_jitter() -> None:
     """Without a `goaway`, the client cannot know how many other clients reconnect."""
     client = Harness("ws://a", random=0.5)

@@ -9,12 +9,12 @@ from presence_actors.core.gateway.clients.lifecycle import (
     Drain,
     reconnect_groups,
 )
-from presence_actors.core.ids import ConnectionId
+from presence_actors.core.ids import ConnectionId, NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Worker
-from presence_actors.core.vocabulary import Goaway
+from presence_actors.core.vocabulary import Goaway, Hello, Welcome
 from tests.unit.core.builders import G0, name
-from tests.unit.core.gateway.gateway_stage import KNOBS, Stage
+from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, only
 
 
 def test_clients_go_evenly_over_the_spread_and_each_once() -> None:
@@ -105,3 +105,22 @@ def test_clients_pause_before_they_reconnect_to_another_zone() -> None:
     stage.connects("alice")
     drain = DrainRequested("takeover", spread_ms=1_000, to=["ws://b"], pause_ms=500)
     assert slots(stage.happens(drain)) == {500: 1}
+
+
+def test_a_welcome_lists_each_url_once_and_many_out_of_order() -> None:
+    """Neighbours share a machine, and a client that tried them in turn could waste its grace."""
+    stage = Stage()
+    workers = [Worker(worker, worker) for worker in stage.replicas]
+
+    def listed(urls: list[str], version: int) -> list[str]:
+        named = {NodeName(f"a/g{index:02}"): url for index, url in enumerate(urls)}
+        stage.happens(ClusterChanged(workers, named, version=version))
+        connection = stage.connects()
+        welcome = only(stage.says(connection, Hello()), connection)
+        assert isinstance(welcome, Welcome)
+        return welcome.gateways
+
+    assert listed(["wss://a", "wss://b"] * 32, 2) == ["wss://a", "wss://b"]
+    many = [f"wss://g{index:02}" for index in range(64)]
+    shuffled = listed(many, 3)
+    assert sorted(shuffled) == many != shuffled
