@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 8
+PLAN_VERSION: Final = 9
 #: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6
@@ -80,8 +80,11 @@ class FaultKind(enum.StrEnum):
     STORM = "storm"
     CLIENT_CUT = "client-cut"
     GARBAGE = "garbage"
-    #: Gateways that turn clients away. Only the scenario `promise` has that.
+    #: Only the scenario `promise` has these: gateways that turn clients away, machines that join a
+    #: pool, and machines that Ray drains.
     OVERLOAD = "overload"
+    JOIN = "join"
+    NOTICE = "notice"
 
 
 #: {kind of fault: the row of the fault matrix that it covers}.
@@ -105,6 +108,8 @@ MATRIX: Final[dict[FaultKind, str]] = {
     FaultKind.PAUSE: "pause",
     FaultKind.LATE: "late start, another machine",
     FaultKind.MOVE: "late start, another machine",
+    FaultKind.JOIN: "late start, another machine",
+    FaultKind.NOTICE: "late start, another machine",
     FaultKind.RESTART: "restart with disks",
     FaultKind.OLD_DISK: "restart with disks",
     FaultKind.CLOCK: "clocks",
@@ -257,6 +262,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     dead: list[NodeName] = []
     lost: list[NodeName] = []
     changes: list[Change] = []
+    #: If not 0, the zone has a node on each machine, and this many machines exist.
+    pool: int = 0
 
     def config(self, *, has_webhook: bool = False) -> ClusterConfig:
         """Return the cluster configuration of one zone."""
@@ -268,6 +275,7 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             nodes=self.workers if self.nodes else 0,
             workers=self.workers,
             gateways=self.gateways,
+            nodes_per_machine=min(1, self.pool),
             shards=self.shards,
             replicas=self.replicas,
             webhook=_WEBHOOK if has_webhook or app is not None else "",

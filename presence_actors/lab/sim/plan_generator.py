@@ -318,7 +318,8 @@ _STILL: Final = "still"
 _MANY_SHARDS: Final = 0.25
 #: {what the network faults of a plan with nodes hit: its weight}.
 _LINKS: Final = {"nodes": 7, "seats": 2, "stores": 1}
-_SWARM: Final = tuple(kind for kind in FaultKind if kind is not FaultKind.OVERLOAD)
+_OF_MACHINES: Final = (FaultKind.OVERLOAD, FaultKind.JOIN, FaultKind.NOTICE)
+_SWARM: Final = tuple(kind for kind in FaultKind if kind not in _OF_MACHINES)
 
 #: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {

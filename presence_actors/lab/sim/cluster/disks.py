@@ -1,7 +1,7 @@
 """Simulates the workers' files, as `storage.worker_disk` manages them on a real disk.
 
 A file outlives its process, and only one incarnation at a time has it. Files of workers that the
-cluster does not have go to the first worker of their zone.
+cluster does not have go to the first worker of their zone, and those named `WORKER.X` to that one.
 """
 
 from __future__ import annotations
@@ -125,7 +125,9 @@ class Disks:
             if not process.alive:
                 return
             others = [name for name in self.files if zone_of(name) == zone and not is_listed(name)]
-            names = others if process.name == f"{zone}/w0" else []
+            brought = [name for name in others if name.startswith(f"{process.name}.")]
+            names = [name for name in others if "." not in name] * (process.name == f"{zone}/w0")
+            names += brought
             strays = [stored for name in names for stored in self.files[name].read()]
             own = self._open(process)
             if own is None:

@@ -13,7 +13,9 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler
+from presence_actors.actors.control.levelling import ROUND_MS, Leveller
+from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler, Removal
+from presence_actors.actors.control.succession import Succession
 from presence_actors.actors.control.supervision import STARTUP_WAIT_MS, Supervision
 from presence_actors.actors.directory import (
     Description,
@@ -27,6 +29,7 @@ from presence_actors.actors.directory import (
     is_same_cluster,
 )
 from presence_actors.actors.settings import Order, Secret, Settings
+from presence_actors.actors.takeover_reports import SeatState
 from presence_actors.config import ClusterConfig
 from presence_actors.core import rollout
 from presence_actors.core.events import (
@@ -34,6 +37,7 @@ from presence_actors.core.events import (
     DrainRequested,
     FlushRequested,
     GatewayEvent,
+    ShedRequested,
     WorkerEvent,
 )
 from presence_actors.core.ids import NodeId, NodeName, name_of
@@ -157,6 +161,10 @@ class Hosts:
         """Move or copy the file of an ended worker. Return False if that must be tried again."""
         return True
 
+    def remove_files(self, worker: NodeName, removal: Removal) -> bool:
+        """Move the files of a worker that has just stopped. Return False if they stay behind."""
+        return self.carry_file(worker, *removal.route)
+
 
 class Supervisor:
     """The supervisor of one zone. Its directory reaches each process at another time."""
@@ -186,6 +194,8 @@ class Supervisor:
     def _begin(self, started: Instant, *, is_ordered: bool) -> None:
         self.supervision = Supervision(self._settings.config, started=started)
         self._reconciler = Reconciler(self._settings, self.supervision, is_ordered=is_ordered)
+        self._succession = Succession(self._settings, self.supervision, self._world.now.instant)
+        self._leveller, self._level_at = Leveller(), started
 
     @property
     def layout(self) -> Layout:
@@ -255,17 +265,44 @@ class Supervisor:
         supervision, reconciler, now = self.supervision, self._reconciler, self._world.now
         if machines := self._hosts.machines(self._zone):
             self._clear_machines(machines)
+            is_changing = reconciler.is_changing
+            if successor := self._succession.successor(
+                machines, next(iter(machines)), now.instant, is_changing=is_changing
+            ):
+                self._order(successor)
+                return
             reconciler.note_machines(machines)
+            is_due = now.instant >= self._level_at and not reconciler.is_changing
+            if is_due and self._succession.is_even(machines):
+                self._level(now.instant)
         for actor, seats in supervision.actors.items():
             if actor not in self._stopping:
                 self._poll(actor, seats, machines)
         supervision.end_lapsed()
+        if moves := reconciler.take_urgent_moves(now):
+            for move in moves:
+                self._stop(move.actor, is_urgent=True)
+            return  # The real round awaits these stops.
         self.step = (
             reconciler.plan(self._inspections(), now.instant) if reconciler.is_changing else None
         )
         supervision.renew_directory(instant=now.instant, wall=now.wall)
         self._publish()
         self._carry_out(self.step)
+
+    def _level(self, now: Instant) -> None:
+        self._level_at = Instant(now + ROUND_MS)
+        urls = {one.name: one.url for one in self.supervision.directory.gateways}
+        states: dict[NodeName, SeatState | None] = dict.fromkeys(urls)
+        for one in self._all_answering("gateway"):
+            view = one.gateway.inspect()
+            states[one.name] = SeatState(
+                is_ready=view.is_whole,
+                is_draining=view.draining is not None,
+                connections=view.connections,
+            )
+        for shed in self._leveller.plan(states, urls, now):
+            self._world.tell(shed.gateway, ShedRequested(shed.clients, shed.spread_ms, [*shed.to]))
 
     def _process_at(self, seat: Seat) -> Process | None:
         process = self._world.processes.get(seat.node_name)
@@ -347,7 +384,8 @@ class Supervisor:
         gateways, workers = missing = Supervision.missing(supervision.directory, machines)
         if not (gateways or workers):
             return
-        found = supervision.trace(missing, dict.fromkeys(machines, ()), self._world.now.wall)
+        staying = [at for at, one in machines.items() if one.ends_at is None and one.is_checked]
+        found = supervision.trace(missing, dict.fromkeys(staying, ()), self._world.now.wall)
         for node, at in found.items():
             if node in gateways:
                 supervision.note_ended([node])
@@ -399,7 +437,7 @@ class Supervisor:
             case _:
                 pass
 
-    def _stop(self, actor: str) -> None:
+    def _stop(self, actor: str, *, is_urgent: bool = False) -> None:
         world, seats = self._world, self.supervision.actors[actor]
         closed = {seat.role: one for seat in seats if (one := self._answering(seat))}
         self._stopping.add(actor)
@@ -407,9 +445,11 @@ class Supervisor:
         if worker := closed.get("worker"):
             world.tell(worker.name, FlushRequested())
         if gateway := closed.get("gateway"):
+            if is_urgent:  # Otherwise it has been drained, or is broken.
+                world.tell(gateway.name, DrainRequested("the gateway stops", 0))
             self.supervision.note_ended([gateway.node])
+        name, removal = seats[0].node_name, self._reconciler.plan_removal(actor)
         self._publish()
-        name, target = seats[0].node_name, self._reconciler.machine_for(seats[0])
 
         def end() -> None:
             self._stopping.discard(actor)
@@ -418,10 +458,9 @@ class Supervisor:
             self._hosts.end(name)
             if actor in self.supervision.actors:
                 self.supervision.remove(actor)
-            source = self._hosts.places.get(name, "")
-            if worker and (
-                not target or target == source or self._hosts.carry_file(name, source, target)
-            ):
+            if is_urgent and actor in actors_of(self._settings.config):
+                self.supervision.add(actor)
+            if worker and (removal is None or self._hosts.remove_files(name, removal)):
                 self.supervision.note_ended([worker.node])
 
         world.after(_FLUSH_MS, end)

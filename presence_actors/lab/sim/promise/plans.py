@@ -9,6 +9,8 @@ A machine is named after the worker whose home it is. At most two faults run at 
   With the topology `BRIEFLY`, only for 4 s of each.
 * `LOSS`: a machine loses this share of its packets.
 * `MOVE`: a machine loses power. `amount` is its `Fate`.
+* `JOIN`: a machine is added to a pool; with `amount`, it flaps, and is off for every other period.
+* `NOTICE`: Ray drains machines, which are then switched off; with `amount`, only for that long.
 
 One plan in three also has an `OVERLOAD`, in which the gateways of some machines turn clients away.
 Mostly it follows a `RESTART` of several machines together.
@@ -18,7 +20,8 @@ in ten have the default settings, and the others a short `unreachable_ms_max`.
 
 A seed that ends in 0 has a *large* plan. One that ends in 5 or 7 has a *gray* one, in which a link
 or a machine is sick for minutes. The others have up to four machines, and faults that end within
-three minutes. One that ends in 6 has the quick times.
+three minutes. One that ends in 6 has the quick times. But a seed that ends in 60 to 69, or in 80 to
+89, has a *pool*, whose machines come and go.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ __all__ = [
     "draw_ailments",
     "draw_gray",
     "draw_outages",
+    "draw_pool",
     "draw_promise",
     "lost_by",
     "machines_of",
@@ -53,7 +57,15 @@ __all__ = [
 PROMISE: Final = "promise"
 _OUTAGES: Final = (FaultKind.CUT, FaultKind.MOVE, FaultKind.RESTART)
 _AILMENTS: Final = (FaultKind.DELAY, FaultKind.CRASH, FaultKind.PAUSE)
-KINDS: Final = (*_OUTAGES, *_AILMENTS, FaultKind.LOSS, FaultKind.CLOCK, FaultKind.OVERLOAD)
+_OF_POOLS: Final = (FaultKind.JOIN, FaultKind.NOTICE)
+KINDS: Final = (
+    *_OUTAGES,
+    *_AILMENTS,
+    *_OF_POOLS,
+    FaultKind.LOSS,
+    FaultKind.CLOCK,
+    FaultKind.OVERLOAD,
+)
 BRIEFLY: Final = "briefly"
 ROOMS: Final = ("room:a", "room:b", "room:c")
 
@@ -68,6 +80,9 @@ _LENGTHS: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600):
 _LARGE_EVERY: Final = 10
 _GRAY_DIGITS: Final = (5, 7)
 _QUICK_DIGIT: Final = 6
+_POOL_TENS: Final = (6, 8)
+#: The notices of spot machines, and of an operator.
+_NOTICES_MS: Final = (18_000, 30_000, 30_000, 60_000)
 #: {nodes of a gray plan: their weight}, and how long its first fault lasts.
 _GRAY_NODES: Final = {3: 6, 5: 3, 8: 1}
 _GRAY_MS: Final = (130_000, 170_000)
@@ -98,7 +113,9 @@ class Fate(IntEnum):
 def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
     """Return the machines of a zone, its head first, or those of all zones."""
     zones = plan.zones if zone is None else [zone]
-    return [NodeName(f"{one}/w{index}") for one in zones for index in range(plan.workers)]
+    return [
+        NodeName(f"{one}/w{index}") for one in zones for index in range(plan.pool or plan.workers)
+    ]
 
 
 def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
@@ -114,6 +131,8 @@ def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
 
 def draw_promise(seed: int) -> RunPlan:
     """Return the plan of a seed. An overload comes with its last fault, or some time after it."""
+    if seed // 10 % 10 in _POOL_TENS:
+        return draw_pool(seed)
     if seed % _LARGE_EVERY in _GRAY_DIGITS:
         return draw_gray(seed)
     plan, random = draw_ailments(seed), Random(f"{seed}/overload")
@@ -135,6 +154,46 @@ def draw_promise(seed: int) -> RunPlan:
         where=random.sample(machines, 1) if _one_in(5, random) else machines,
     )
     return replace(plan, faults=[*plan.faults, *crash, overload])
+
+
+def draw_pool(seed: int) -> RunPlan:
+    """Return a plan whose machines join, flap and drain. Half of them have an outage meanwhile.
+
+    Every other one awaits a machine for only a minute, so that the pool also shrinks.
+    """
+    random = Random(f"{seed}/pool")
+    plan = _plan_of(seed, zones=1, nodes=random.choice([3, 3, 4]), random=random)
+    _add_people(plan, random)
+    present, at_ms = machines_of(plan), _WARM_UP_MS + random.randrange(10_000)
+    knobs = Knobs(unreachable_ms_max=60_000, lease_ms=Knobs().lease_ms)
+    plan = replace(plan, pool=plan.workers + 2, knobs=random.choice([plan.knobs, knobs]))
+    spares = machines_of(plan)[plan.workers :]
+    for _ in range(random.randint(1, 3)):
+        if spares and (len(present) == 1 or _one_in(2, random)):
+            period_ms = random.choice([0, 0, 10_000, 40_000])
+            where, span_ms = [spares.pop(0)], 2 * period_ms * random.randint(1, 2) or 30_000
+            fault = PlannedFault(
+                kind=FaultKind.JOIN, at_ms=at_ms, span_ms=span_ms, where=where, amount=period_ms
+            )
+            present += where
+        else:
+            where = random.sample(present[1:], min(len(present) - 1, random.randint(1, 2)))
+            span_ms, off_ms = random.choice(_NOTICES_MS), random.choice([0, 0, 20_000])
+            fault = PlannedFault(
+                kind=FaultKind.NOTICE, at_ms=at_ms, span_ms=span_ms, where=where, amount=off_ms
+            )
+            present = [one for one in present if one not in where]
+        plan.faults.append(fault)
+        at_ms += span_ms + random.choice([1_000, 20_000, 70_000])
+    if _one_in(2, random):
+        outage = _fault(
+            plan, random.randrange(_WARM_UP_MS, at_ms), random.randrange(90_000), random
+        )
+        changing = {machine for one in plan.faults for machine in one.where}
+        if changing.union(spares).isdisjoint(outage.where):
+            plan.faults.append(replace(outage, amount=0))
+    plan.faults.sort(key=lambda one: one.at_ms)
+    return plan
 
 
 def draw_gray(seed: int) -> RunPlan:

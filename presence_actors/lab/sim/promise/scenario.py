@@ -57,6 +57,7 @@ _HARMLESS_MS: Final = 12_000
 #: How long a stuttering machine runs between two stalls.
 _RESPITE_MS: Final = 1_000
 _BRIEF_STALL_MS: Final = 4_000
+_REBOOT_MS: Final = 30_000
 _BREACHES_SHOWN: Final = 5
 #: `Loss.certain_ms` and `settled_ms` for a link, for a sick machine, and with the quick times.
 _LINK_MS: Final = (6_000, 6_000)
@@ -78,6 +79,7 @@ class Promise(Scenario):
         self._injected: list[Injected] = []
         self._judge = Judge(self.record)
         self._breaches: list[Breach] = []
+        self._late: list[Breach] = []
         self._people = [
             Person(world, persona, self.record, may_unhide=self._may_unhide, log=self.log)
             for persona in plan.people
@@ -108,7 +110,10 @@ class Promise(Scenario):
         for fault in self.plan.faults:
             world.after(fault.at_ms, partial(self._begin, fault))
         faults = [one for one in self.plan.faults if one.kind is not FaultKind.CLOCK]
-        last_ms = max((one.at_ms + one.span_ms for one in faults), default=SETTLED_MS)
+        ends = (
+            one.at_ms + one.span_ms + one.amount * (one.kind is FaultKind.NOTICE) for one in faults
+        )
+        last_ms = max(ends, default=SETTLED_MS)
         whole_ms = 0
         while world.elapsed_ms <= last_ms or self._is_faulty:
             yield _STEP_MS
@@ -125,7 +130,7 @@ class Promise(Scenario):
         for settled_ms in (_SOON_MS, SETTLED_MS):
             yield rested_ms + settled_ms + FRESH_MS - world.elapsed_ms
             record.end, self._judge = world.elapsed_ms, Judge(record, settled_ms=settled_ms)
-            self._breaches = self._judge.breaches()
+            self._breaches = self._late + self._judge.breaches()
             if not self._breaches:
                 return
 
@@ -191,7 +196,8 @@ class Promise(Scenario):
             injected.ended_ms = world.elapsed_ms
 
         self.log(f"! begins: {fault}")
-        (self._impair_links if fault.pairs else self._impair_machine)(fault)
+        impair = self._impair_links if fault.pairs else self._impair_machine
+        {FaultKind.JOIN: self._join, FaultKind.NOTICE: self._drain}.get(fault.kind, impair)(fault)
         world.after(fault.span_ms, end)
 
     def _note_loss(self, fault: PlannedFault) -> None:
@@ -283,6 +289,50 @@ class Promise(Scenario):
             fault.kind is FaultKind.PAUSE and fault.amount > 0
         )
         self._troubles.strike(machine, span_ms, repeats=repeats)
+
+    def _join(self, fault: PlannedFault) -> None:
+        world, machine, period_ms = self._machines, fault.where[0], int(fault.amount)
+
+        def flap() -> None:
+            world.power_off(machine)
+            world.after(period_ms, partial(world.power_on, machine))
+            self._troubles.strike(machine, period_ms)
+
+        world.join(machine)
+        for at_ms in range(period_ms, fault.span_ms, 2 * period_ms) if period_ms else ():
+            world.after(at_ms, flap)
+
+    def _drain(self, fault: PlannedFault) -> None:
+        """Demand that the machines are empty at their deadline, unless an outage is near."""
+        world, begin, off_ms = self._machines, self.world.elapsed_ms, int(fault.amount)
+        machines = [one for one in fault.where if one not in world.off]
+        is_excused = any(
+            one.at_ms < begin + fault.span_ms and begin < one.at_ms + one.span_ms + SETTLED_MS
+            for one in self.plan.faults
+            if one.kind is not FaultKind.NOTICE and (one.kind is not FaultKind.JOIN or one.amount)
+        )
+
+        def end(machine: NodeName) -> None:
+            if world.end_notice(machine):
+                if off_ms:
+                    world.after(off_ms, partial(self._rejoin, machine))
+                return
+            if not is_excused:
+                text = f"{machine} is switched off with a node or a file"
+                self._late.append(Breach(world.elapsed_ms, "late handover", text))
+            # It is lost like any other, and returns with its disk.
+            self._troubles.strike(machine, _REBOOT_MS)
+            world.after(_REBOOT_MS, partial(world.power_on, machine))
+
+        for machine in machines:
+            world.give_notice(machine, fault.span_ms)
+            world.after(fault.span_ms, partial(end, machine))
+
+    def _rejoin(self, machine: NodeName) -> None:
+        """Bring a drained machine back. Its node moves home, which is a change like a join."""
+        if not self._is_faulty:
+            self.record.faults.append((self.world.elapsed_ms, NEVER))
+        self._machines.join(machine)
 
     def _crash(self, seat: NodeName, down_ms: int, period_ms: int) -> None:
         """Kill a process on whichever machine it runs by now."""

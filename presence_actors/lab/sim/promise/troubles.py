@@ -113,7 +113,7 @@ class Troubles:
         """
         world, knobs = self._world, self._plan.knobs
         recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
-        workers = [world.processes[name] for name in self._all]
+        workers = [one for zone in self._plan.zones for one in world.workers_of(zone)]
         old = [
             world.place_of(one)
             for one in workers
@@ -140,12 +140,12 @@ class Troubles:
     def _has_detour(self, link: Cut, cuts: list[Cut]) -> bool:
         world, ends = self._world, (*link.side, *link.other)
         return any(
-            world.is_awake(worker := world.processes[third])
-            and world.place_of(worker) == third
+            world.is_awake(worker)
+            and world.place_of(worker) == (third := worker.name)
             and not self._is_down(third)
             and not any(cut.separates(third, end) for cut in cuts for end in ends)
-            for third in machines_of(self._plan, zone_of(ends[0]))
-            if third not in ends
+            for worker in world.workers_of(zone_of(ends[0]))
+            if worker.name not in ends
         )
 
     def _is_down(self, machine: str) -> bool:
@@ -166,7 +166,7 @@ class Troubles:
         world, synced = self._world, {}
         for zone, shard in product(self._plan.zones, map(ShardId, range(self._plan.shards))):
             replicas = self._replicas(zone, shard)
-            workers = [world.processes[name] for name in machines_of(self._plan, zone)]
+            workers = world.workers_of(zone)
             peers = [one for one in replicas if one in workers]
             at_home = [one for one in peers if world.place_of(one) == one.name]
             self._filed |= {(one.name, shard) for one in at_home if self._has_data(one, shard)}
@@ -191,11 +191,11 @@ class Troubles:
         given its clients up.
         """
         world = self._world
-        newest = {name: world.processes[name] for name in machines}
+        newest = {one.name: one for one in world.workers_of(zone_of(machines[0]))}
         running = sorted(world.running, key=lambda one: world.started_ms[one.node], reverse=True)
         oldest = newest | {one.name: one for one in running if one.name in machines}
         places = [{*map(world.place_of, workers.values())} for workers in (newest, oldest)]
-        return [{*machines} - {*world.fates}, *places]
+        return [{*machines} - {*world.fates, *world.absent}, *places]
 
     def _sick(self) -> set[str]:
         world = self._world
@@ -242,7 +242,7 @@ class Troubles:
                 if not any(self._has_data(one, shard) for one in well)
             ]
             needs = [need for need, shard in self._shards.items() if shard in out]
-            if 2 * len(out) > plan.shards or (out and 2 * len(well) < plan.workers):
+            if 2 * len(out) > plan.shards or (out and 2 * len(well) < len(world.workers_of(zone))):
                 needs.append(READY)
             for need in needs:
                 self._add(machine, need)
