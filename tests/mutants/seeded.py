@@ -31,6 +31,7 @@ _RULE: Final = "tests/unit/core/shared/test_returns.py"
 _TABLE: Final = "tests/simulation/test_kept_out.py"
 _KEPT: Final = "tests/simulation/test_kept_sessions.py"
 _LOST: Final = "tests/simulation/test_lost_machines.py"
+_POOL: Final = "tests/simulation/test_pool.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
 _USERS: Final = "tests/simulation/test_scenarios_of_users.py"
@@ -737,6 +738,22 @@ MUTANTS: Final = (
         "False and not is_lost_to_most(",
         _LOST,
         "replaces_nobody",
+    ),
+    Mutant(
+        "shrink a pool during a reboot",
+        "presence_actors/actors/control/succession.py",
+        "sized_for(config, max(self._counts))",
+        "sized_for(config, min(self._counts))",
+        _POOL,
+        "reboot",
+    ),
+    Mutant(
+        "let a drained machine keep its files",
+        "presence_actors/actors/control/reconciler.py",
+        "if not (source and target) or target == source:",
+        "if True:",
+        _POOL,
+        "notice",
     ),
     Mutant(
         "let a lone head replace the other machines",

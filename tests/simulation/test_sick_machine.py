@@ -30,11 +30,17 @@ MACHINES = ["a/w0", "a/w1", "a/w2", "a/w3"]
 
 
 def machines(
-    count: int = 4, *, nodes: bool = True, zones: str = "a", replicas: int = 2, **knobs: int
+    count: int = 4,
+    *,
+    nodes: bool = True,
+    zones: str = "a",
+    replicas: int = 2,
+    pool: int = 0,
+    **knobs: int,
 ) -> Machines:
     """Return machines under Ray."""
     shape = {"zones": [*zones], "workers": count, "gateways": count, "shards": 4}
-    shape |= {"replicas": replicas, "nodes": nodes, "knobs": Knobs(**knobs)}
+    shape |= {"replicas": replicas, "nodes": nodes, "pool": pool, "knobs": Knobs(**knobs)}
     world = Machines(replace(draw_outages(1), **shape), lambda _: None)
     world.run(6_000)
     return world

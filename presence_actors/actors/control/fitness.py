@@ -17,6 +17,8 @@ __all__ = ["Fitness"]
 
 #: A failed check is repeated after the first span, and each further one after twice as long.
 _AGAIN_MS: Final = (15_000, 300_000)
+#: A node waits this long for the check of the machine that has its file, and then starts elsewhere.
+_AWAITED_MS: Final = 10_000
 
 
 class _Failure(NamedTuple):
@@ -35,12 +37,15 @@ class Fitness:
     def __init__(self, fit: Iterable[str] = ()) -> None:
         self._fit = {*fit}
         self._failures: dict[str, _Failure] = {}
-        self._asked: set[str] = set()
+        #: {Ray node whose check is under way: when that began}.
+        self._asked: dict[str, Instant] = {}
 
-    def judged(self, machines: Mapping[str, Machine], used: Collection[str]) -> dict[str, Machine]:
+    def judged(
+        self, machines: Mapping[str, Machine], used: Collection[str], now: Instant
+    ) -> dict[str, Machine]:
         """Return Ray's list with the results. A node that has started, in `used`, is proof too."""
         self._fit.update(used)
-        return {address: self._judged(one) for address, one in machines.items()}
+        return {address: self._judged(one, now) for address, one in machines.items()}
 
     def take_due(self, machines: Mapping[str, Machine], now: Instant) -> list[str]:
         """Return the addresses of the machines to check now. Pass each result to `note`."""
@@ -50,12 +55,12 @@ class Fitness:
             if one.is_wanted and one.ray_node not in self._fit and one.ray_node not in self._asked
             if not (last := self._failures.get(one.ray_node)) or now >= last.at + last.wait_ms
         ]
-        self._asked.update(machines[address].ray_node for address in due)
+        self._asked |= {machines[address].ray_node: now for address in due}
         return due
 
     def note(self, ray_node: str, hindrance: str, now: Instant) -> None:
         """Record why a node cannot start on a machine; empty if it can."""
-        self._asked.discard(ray_node)
+        self._asked.pop(ray_node, None)
         last = self._failures.pop(ray_node, None)
         if hindrance:
             wait_ms = _AGAIN_MS[0] if last is None else min(2 * last.wait_ms, _AGAIN_MS[1])
@@ -63,9 +68,10 @@ class Fitness:
         else:
             self._fit.add(ray_node)
 
-    def _judged(self, machine: Machine) -> Machine:
+    def _judged(self, machine: Machine, now: Instant) -> Machine:
         if not machine.is_wanted or machine.ray_node in self._fit:
             return machine
         if failure := self._failures.get(machine.ray_node):
             return replace(machine, is_wanted=False, hindrance=failure.hindrance)
-        return replace(machine, is_checked=False)
+        is_awaited = now < self._asked.get(machine.ray_node, now) + _AWAITED_MS
+        return replace(machine, is_wanted=is_awaited, is_checked=False)

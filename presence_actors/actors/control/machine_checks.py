@@ -71,7 +71,7 @@ class MachineWatch:
             self._fitness.note(node, hindrance, now)
             for address in (at for at in machines if hindrance and machines[at].ray_node == node):
                 _log.warning("MachineAvoided machine=%s reason=%r", address, hindrance)
-        judged = self._fitness.judged(machines, used)
+        judged = self._fitness.judged(machines, used, now)
         for node in (machines[at].ray_node for at in self._fitness.take_due(machines, now)):
             self._checks[node] = self._threads.submit(hindrance_on, self._settings, node)
         return judged

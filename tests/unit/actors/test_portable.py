@@ -54,18 +54,18 @@ SHARED_NAMES = {
 #: {class: the methods that another release unpickles or calls}
 SHARED_METHODS = {
     NodeActor: """
-        _descriptions ask describe directory save_and_close set_directory settings stop
+        _descriptions _readings ask describe directory save_and_close set_directory settings stop
         wait_for_change""",
     SupervisorActor: """
         _actors_at _ask _call _carry_out _check_actor _clear_machines _end _fetch_file
         _find_or_create _plan _poll _publish_directory _recover _require_faults _send_directory
         _take_over _wait_for_change _wait_for_first_round _watch _watch_machines describe directory
         heal inject overview process_id remove_machine restore_zone retire_zone set_faults settings
-        stop""",
+        stop _describe _place""",
     HostedGateway: "answer_lease describe drain end_drain inspect sample_links",
     HostedWorker: """
         answer_lease ask_zone describe export inspect open_shards read_arrived_files report restore
-        sample_links""",
+        run_beside sample_links""",
 }
 
 
@@ -105,3 +105,7 @@ def test_what_other_releases_name_stays_in_place() -> None:
             assert pkgutil.resolve_name(f"{module}:{name}").__module__ == module, name
     for kind, methods in SHARED_METHODS.items():
         assert {*methods.split()} <= {*dir(kind)}
+    # An earlier release cannot call an actor that has a method which it lacks.
+    for kind in (NodeActor, SupervisorActor):
+        own = {name for name in vars(kind) if not name.startswith("__")}
+        assert own == {*SHARED_METHODS[kind].split()}

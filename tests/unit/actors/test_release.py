@@ -1,8 +1,16 @@
-"""Which versions of Ray are accepted."""
+"""Which versions of Ray are accepted, and whether a job runs the wheel that it names."""
+
+import zipfile
+from pathlib import Path
 
 import pytest
 
-from presence_actors.actors.release import require_ray, version_mismatch
+from presence_actors.actors.release import (
+    require_ray,
+    require_wheel_installed,
+    this_release,
+    version_mismatch,
+)
 from presence_actors.errors import UsageError
 
 
@@ -40,3 +48,20 @@ def test_a_version_mismatch_is_reported_with_a_remedy(theirs, says) -> None:
     assert f"is {ray} on Python {python}, and the one here is 2.60.0 on Python 3.11.7" in error
     assert error.endswith(says)
     assert version_mismatch("Failed to connect to Ray cluster", "127.0.0.1:6379") is None
+
+
+@pytest.mark.parametrize("tool", ["pip", "uv"])
+def test_a_wheel_that_was_rebuilt_under_its_name_is_refused(tmp_path, monkeypatch, tool) -> None:
+    monkeypatch.chdir(tmp_path)
+    name, folder = "presence_actors-1-py3-none-any.whl", Path(this_release().folder)
+    environment = {tool: {"packages": ["six", f"${{RAY_RUNTIME_ENV_CREATE_WORKING_DIR}}/{name}"]}}
+    with zipfile.ZipFile(name, "w") as wheel:
+        wheel.writestr("presence_actors-1.dist-info/METADATA", "")
+        for path in (*(folder / "presence_actors").rglob("*"), *(folder / "crdt").rglob("*")):
+            if path.suffix != ".pyc":
+                wheel.write(path, path.relative_to(folder))
+    require_wheel_installed(environment)
+    with zipfile.ZipFile(name, "a") as wheel:
+        wheel.writestr("presence_actors/new.py", "")
+    with pytest.raises(UsageError, match="has changed, and Ray still runs the earlier file"):
+        require_wheel_installed(environment)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.actors.ray.machine_tasks import collect_files
+from presence_actors.actors.ray.machine_tasks import carry_files, collect_files
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskRead, SaveAnswered
@@ -255,6 +255,24 @@ def test_a_claim_or_a_restored_file_shows_that_a_zone_has_served(tmp_path: Path)
     assert (has_served(tmp_path, "a"), has_served(tmp_path, "b")) == (True, False)
     add_file(tmp_path, "b.w0.sqlite", b"")
     assert has_served(tmp_path, "b")
+
+
+@pytest.mark.parametrize(
+    ("except_of", "left"),
+    [(None, ["a.w1.ab.sqlite", "a.w1.sqlite", "a.w2.sqlite"]), (["a/w2"], ["a.w2.sqlite"])],
+)
+def test_a_worker_takes_its_files_along_and_all_from_a_machine_that_ends(tmp_path, except_of, left):
+    names = ["a.w0.sqlite", "a.w0.cd.sqlite", "a.w1.sqlite", "a.w1.ab.sqlite", "a.w2.sqlite"]
+    (tmp_path / "x").mkdir()
+    for name in names:
+        RecordFile(tmp_path / "x" / name).close()
+
+    def run_on(machine, function, folder, *arguments):
+        return function(tmp_path / machine / folder, *arguments)
+
+    carry_files(Path(), "a/w0", ("x", "y"), run_on, except_of=except_of)
+    assert sorted(one.name for one in (tmp_path / "x").iterdir()) == left
+    assert len([*(tmp_path / "y").glob("a.w?.*.sqlite")]) == len(names) - len(left)
 
 
 def test_the_files_of_machines_without_a_worker_move_to_one_with_a_worker(tmp_path: Path) -> None:

@@ -7,12 +7,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from presence_actors.actors.control.succession import sized_for
 from presence_actors.actors.release import Release, this_release
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.options.flags import given_options
 from presence_actors.cli.options.values import differences, require_same
 from presence_actors.cli.run import changes
-from presence_actors.errors import UsageError
+from presence_actors.errors import ConfigError, UsageError
 from tests.command_line import run_here
 
 KEY = "thirty-two bytes that guard none"
@@ -115,3 +116,18 @@ def test_a_wrong_command_gets_one_line(words: list[str], message: str, tmp_path:
     result = run_here(*words, PRESENCE_STATE_DIR=str(tmp_path))
     assert (result.returncode, result.stderr.count("\n")) == (2, 1)
     assert message in result.stderr
+
+
+def test_a_pool_that_has_grown_is_the_cluster_that_was_asked_for() -> None:
+    running, given = started_with(nodes_per_machine=2), given_options(nodes_per_machine=2)
+    running = msgspec.structs.replace(running, config=sized_for(running.config, 5))
+    require_same(running, given.settings(), given)
+    ended = given_options(nodes_per_machine=0).applied_to(running).config
+    assert (ended.nodes, ended.pool_port) == (10, None)
+
+
+def test_a_pool_replaces_the_counts_of_a_cluster_and_refuses_one_beside_it() -> None:
+    wanted = given_options(nodes_per_machine=1).applied_to(started_with(workers=3, replicas=3))
+    assert (wanted.config.nodes, wanted.config.pool_port) == (3, 3999)
+    with pytest.raises(ConfigError, match="cannot be combined with nodes_per_machine"):
+        given_options(nodes_per_machine=1, nodes=3).settings()
