@@ -560,8 +560,12 @@ class Cluster:
         )
         if self._state.local_ray is None:
             wanted = machine_checks.for_this_release(wanted)
-        if (config := wanted.config).nodes_per_machine:  # The supervisor follows the machines.
-            nodes = max(running.config.workers, sized_for(config, 0).nodes)
+        if (config := wanted.config).nodes_per_machine:
+            # The supervisor counts the machines. It shrinks a pool only after its wait.
+            hosts = {*self.directory().files.running.values()}
+            is_kept = config.nodes_per_machine == running.config.nodes_per_machine
+            nodes = running.config.nodes if is_kept else sized_for(config, len(hosts)).nodes
+            nodes = max(nodes, config.replicas)
             config = change_rules.resized(config, nodes=nodes, replicas=config.replicas)
             wanted = replace(wanted, config=config)
         # Unchanged settings restart every process, unless the command only continues a restart.

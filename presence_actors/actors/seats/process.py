@@ -103,7 +103,7 @@ class SeatRuntime:
         link_host: The host that peer links listen on.
         limits: Timeouts and size limits of the links.
         versions: The versions of peer frames that this process speaks.
-        on_broken: Called if the machine fails. By default the process exits, and Ray restarts it.
+        on_broken: Called if the machine fails. By default the process exits, and is replaced.
         retries: Whether a failed step of the start is repeated. Otherwise its error is raised.
     """
 
@@ -479,7 +479,7 @@ def _by_peer(faults: tuple[Fault, ...], name: NodeName) -> dict[NodeName, list[F
 
 
 def end_process(_error: BaseException) -> None:
-    """Exit because the machine has failed. Ray restarts the actor, as after any crash.
+    """Exit because the machine has failed. The actor is replaced, as after any crash.
 
     The host has already written the tail of the flight recorder to the log.
     """

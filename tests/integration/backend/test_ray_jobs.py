@@ -1,4 +1,4 @@
-"""The commands of deploy/README.md start and stop a cluster through Ray's job server."""
+"""The commands for an installed package start and stop a cluster through Ray's job server."""
 
 import os
 import subprocess
@@ -21,7 +21,8 @@ KEY = b"k" * 32
 
 def test_a_cluster_outlives_the_job_that_starts_it(tmp_path):
     pytest.importorskip("aiohttp_cors", reason="needs Ray's job server: make test-recipes")
-    start, stop = steps("deploy/README.md", "With `ray job submit`")
+    (start,), (stop,) = (steps("docs/ray.md", one) for one in ("With an installed package", "Stop"))
+    stop = stop.replace("--runtime-env env.yaml ", "")
     jobs, agent, port = (first := first_of_free_ports(5)), first + 1, first + 2
     (tmp_path / "jwt.key").touch(0o600)
     (tmp_path / "jwt.key").write_bytes(KEY)

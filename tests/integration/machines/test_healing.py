@@ -23,7 +23,7 @@ from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(900), pytest.mark.long]
 
-PAGE = text_of(ROOT / "docs/operating.md")
+PAGE = text_of(ROOT / "docs/ray.md")
 KNOBS = {"unreachable_ms_max": 60_000, "heartbeat_ms": 5_000, "client_lease_ms": 15_000}
 _ADDRESSES = [f"10.0.0.{number}" for number in (1, 2, 3, 4, 6, 7, 8)]
 _SPARE = iter(_ADDRESSES[4:])

@@ -243,6 +243,22 @@ def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home
         assert backend.blocked("ann") == ["eve"]
 
 
+@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+def test_an_upgraded_cluster_becomes_a_pool_and_clients_notice_nothing(old, new, home) -> None:
+    port = first_of_free_ports(4)
+    common = f"--port {port + 1} --shards 4 --metrics-port 0 --jwt-key-file key"
+    old.run(home, f"up --nodes 2 {common}")
+    urls = [f"ws://127.0.0.1:{port + index}" for index in (1, 2)]
+    store_intents(urls)
+    with Crowd(urls, KEY).running() as crowd:
+        new.run(home, ROLL)
+        assert 1 <= crowd.check() <= 2
+        new.run(home, f"{ROLL} --nodes-per-machine 3")
+        assert (old.actors(), new.actors()) == ([], ["NodeActor", *ACTORS])
+        assert 1 <= crowd.check() <= 2
+        assert_intents_apply([f"ws://127.0.0.1:{port}"])
+
+
 def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, home) -> None:
     port = first_of_free_ports(1)
     first = up(old, home, f"--link-port {port}", nodes=1)
