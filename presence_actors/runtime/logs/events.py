@@ -15,6 +15,10 @@ MEANINGS: Final = {
     "ActorSilent": "A process does not answer the supervisor.",
     "ActorGone": "A process no longer exists, and is created again.",
     "ActorMoved": "A process restarts elsewhere, because its machine is lost or about to end.",
+    "MachineAvoided": "A machine gets no node, because none could start there.",
+    "SuccessorOrdered": "The supervisor is replaced, to resize a pool or to leave its machine.",
+    "SuccessorFailed": "Its successor has not started, so it goes on, and tries again.",
+    "ClientsLevelled": "A gateway of a pool sends some clients to emptier ones.",
     "MachineBroken": "A process exits because its state is corrupt. Report this as a bug.",
     "TaskFailed": "A process exits because of an unexpected error. Report this as a bug.",
     # Operators.
