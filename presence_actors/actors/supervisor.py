@@ -23,7 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayError
+from ray.exceptions import ActorDiedError, ActorUnavailableError, RayError, RayTaskError
 
 from presence_actors.actors.control.levelling import ROUND_MS, Leveller
 from presence_actors.actors.control.machine_checks import MachineWatch
@@ -444,9 +444,13 @@ class SupervisorActor:
             for description in await self._describe(name):
                 self._supervision.learn(description)
             self._never_run.discard(name)
-        except (ActorDiedError, ActorUnschedulableError) as error:
-            # It was killed, failed to start or has lost its machine.
-            del self._handles[name]
+        except (TimeoutError, ActorUnavailableError, RayTaskError, ValueError) as error:
+            # The actor is partitioned or still starting. The next round retries.
+            _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
+        except RayError as error:
+            # It was killed, failed to start or has lost its machine. Ray has an error for each
+            # cause, such as a lack of memory. An actor that lives after all is found again.
+            self._handles.pop(name, None)
             has_failed = isinstance(error, ActorDiedError) and error.actor_init_failed
             if has_failed and name not in self._supervision.adopted:
                 reason = str(error).strip().rpartition("\n")[2].strip()
@@ -456,9 +460,6 @@ class SupervisorActor:
             else:
                 _log.warning("ActorGone name=%s", name)
             self._supervision.adopted.discard(name)
-        except (TimeoutError, RayError, ValueError) as error:
-            # The actor is restarting, partitioned or still starting. The next round retries.
-            _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
         else:
             return True
         return False
