@@ -20,6 +20,9 @@ _SHARE: Final = 0.5
 _BUDGET_S_MAX: Final = 0.03
 #: How long a handshake may wait. Our clients give one of two gateways 3.75 s.
 _HANDSHAKE_S_MAX: Final = 3.0
+#: With more handshakes than this in the queue, it is a third. They have also waited in the kernel's
+#: queue then, their `hello` will wait too, and a client that gives up first gets no retry slot.
+_CROWD: Final = 200
 #: The time between two looks at handshakes that are held.
 _HELD_S: Final = 0.002
 
@@ -56,7 +59,7 @@ class FairQueue:
         #: How many more callbacks may run in this iteration.
         self._left = per_turn
         self._waiting: deque[Callable[[], None]] = deque()
-        #: Each with its expiry, its callback, and the callback for after the expiry.
+        #: Each with its arrival, its callback, and the callback for after its expiry.
         self._handshakes: deque[tuple[float, Callable[[], None], Callable[[], None]]] = deque()
         self._scheduled = False
         #: Says whether handshakes have to wait, even if there is time for them.
@@ -77,7 +80,7 @@ class FairQueue:
         if self._take_turn() and not self.holds_handshakes():
             callback()
         else:
-            self._handshakes.append((self._clock() + _HANDSHAKE_S_MAX, callback, expired))
+            self._handshakes.append((self._clock(), callback, expired))
 
     def _take_turn(self) -> bool:
         if not self._scheduled:
@@ -100,7 +103,7 @@ class FairQueue:
         now = self._clock()
         until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
-        while self._handshakes and self._handshakes[0][0] <= now:
+        while self._handshakes and self._is_overdue(now):
             self._handshakes.popleft()[2]()
         while self._has_work and (self._left or self._clock() < until):
             self._left = max(0, self._left - 1)
@@ -110,9 +113,14 @@ class FairQueue:
     def _has_work(self) -> bool:
         return bool(self._waiting or (self._handshakes and not self.holds_handshakes()))
 
+    def _is_overdue(self, now: float, share: float = 1.0) -> bool:
+        """Return whether the oldest handshake has waited for this share of its time."""
+        wait_s_max = _HANDSHAKE_S_MAX / (3 if len(self._handshakes) > _CROWD else 1)
+        return now - self._handshakes[0][0] >= share * wait_s_max
+
     def _next_handshake(self, now: float) -> Callable[[], None]:
         """Take the oldest. In a long queue take the newest, whose client is sure to wait."""
-        is_long = self._handshakes[0][0] - now < _HANDSHAKE_S_MAX / 2
+        is_long = self._is_overdue(now, share=0.5)
         return (self._handshakes.pop() if is_long else self._handshakes.popleft())[1]
 
 

@@ -33,7 +33,8 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     #: they wait in the kernel's queue while open connections are served.
     accepts_per_turn: int = 4
     #: Handshakes, first frames and disconnects per iteration, or as many as fit in half of the time
-    #: if that is more. Beyond: deferred to later iterations; a handshake is refused after 3 s.
+    #: if that is more. Beyond: deferred to later iterations; a handshake is refused after 3 s,
+    #: or in a crowd after 1 s.
     arrivals_per_turn: int = 1
     #: Clients admitted per second if the process keeps up, and at once. Beyond: they wait.
     admissions_per_s: int = 10_000

@@ -158,6 +158,8 @@ class _Run:
                 false_leaves=storm.left,
                 pong_ms_max=storm.pong_ms_max,
                 all_back_s=None if storm.waiting else storm.listed_s,
+                attempts=statistics.fmean(storm.attempts or [0]),
+                attempts_max=max(storm.attempts, default=0),
                 lost_offline_s=storm.lost_offline_s,
                 user_bytes=(full_bytes - empty_bytes) / plan.users,
                 cpu_share=used.share,

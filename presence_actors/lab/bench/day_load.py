@@ -47,6 +47,8 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
     changes_ms: list[float]
     #: Lost connections, failed attempts and refused requests, by cause.
     setbacks: dict[str, int]
+    #: For each client that has lost its connection, how often it has tried to return.
+    attempts: list[int]
     #: The online users that a client saw as offline, or saw leave a room.
     offline_unmarked: int
     offline_marked: int

@@ -278,6 +278,8 @@ _ROWS: Final = {
     "false_leaves": ("Kill: users falsely leaving a room", 1),
     "pong_ms_max": ("Kill: longest wait for a pong, ms", 1),
     "all_back_s": ("Kill: all back with their lists, s", 1),
+    "attempts": ("Kill: attempts of a lost client, mean", 1),
+    "attempts_max": ("Kill: attempts of a lost client, most", 1),
     "lost_offline_s": ("Kill: a lost user is certainly offline, s", 1),
     "user_bytes": ("Memory per user, kB", 1e-3),
     "cpu_share": ("CPU of the day, % of a core", 100),

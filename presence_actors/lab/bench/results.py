@@ -58,6 +58,9 @@ class DayFigures(msgspec.Struct, frozen=True, kw_only=True):
     pong_ms_max: float
     #: None if some clients never came back.
     all_back_s: float | None
+    #: The attempts of the clients that lost their connection: their mean, and the most of one.
+    attempts: float = 0
+    attempts_max: float = 0
     #: Until a user who vanished with the server was certainly offline. None if not in the watch.
     lost_offline_s: float | None = None
     user_bytes: float

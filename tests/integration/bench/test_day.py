@@ -110,6 +110,9 @@ def test_refused_clients_return_and_a_passing_false_offline_is_counted(day_with)
     assert (run.figures.false_offline_unmarked, run.figures.false_offline_marked) == (1, 0)
     causes = ("lost connection", "rate_limited", "request rate_limited")
     assert [run.storm_setbacks[cause] for cause in causes] == [10, 1, 1]
+    failed = sum(run.storm_setbacks.values()) - 10 - 1
+    assert run.figures.attempts == pytest.approx((10 + failed) / 10)
+    assert run.figures.attempts_max >= 2
 
 
 def test_a_server_that_loses_changes_gets_no_figures(day_with):

@@ -66,7 +66,7 @@ def test_a_stall_does_not_send_clients_away_for_long() -> None:
     stage = Stage()
     stage.now += 60_000
     stage.step()
-    assert [stage.queue.assign_retry(stage.now) for _ in range(2)] == [4, 8]
+    assert [stage.queue.assign_retry(stage.now) for _ in range(2)] == [10, 20]
 
 
 def test_the_expected_wait_follows_the_cost_of_recent_clients() -> None:
@@ -114,6 +114,18 @@ def test_abandoned_attempts_delay_nobody() -> None:
     stage.add(Lane.NEW, 1)
     stage.step()
     assert stage.admitted == [Lane.NEW]
+
+
+def test_retries_follow_the_admissions_and_not_the_credit_that_nobody_used() -> None:
+    """While handshakes are the bottleneck, the queue is nearly empty, and its steps punctual."""
+    delays = []
+    for is_there in (True, False):
+        stage = Stage()
+        for _ in range(2_000):
+            stage.add(Lane.RESUMING, 2, there=is_there)
+            stage.step()
+        delays.append([stage.queue.assign_retry(stage.now) for _ in range(80)][-1])
+    assert delays == pytest.approx([100, 800], rel=0.02)
 
 
 def test_retry_slots_are_spaced_and_wrap_around() -> None:

@@ -123,3 +123,16 @@ async def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_firs
         asyncio.get_running_loop().call_soon(done.set)
         await done.wait()
     assert log == ["expired", 3.5, 1.0]
+
+
+async def test_a_crowd_of_handshakes_is_refused_while_its_clients_still_listen() -> None:
+    now, expired = 0.0, list[int]()
+    queue = FairQueue(1, clock=lambda: now)
+    queue.holds_handshakes = lambda: True
+    for number in range(500):
+        queue.add_handshake(expired.clear, partial(expired.append, number))
+    for now, count in ((0.9, 0), (1.0, 300), (2.9, 300), (3.0, 500)):  # noqa: B007  # the clock
+        done = asyncio.Event()
+        queue.add(done.set)
+        await done.wait()
+        assert expired == list(range(count))

@@ -53,6 +53,7 @@ class Client {
   }
 
   dial() {
+    if (this.session) this.crowd.onAttempt(this);
     const greetingMs = this.policy.begin(performance.now());
     this.timer = setTimeout(() => this.onLost("no welcome in time"), greetingMs);
     this.connection = new Connection(this.crowd.ports[this.policy.server], this);

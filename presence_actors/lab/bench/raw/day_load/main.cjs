@@ -19,6 +19,8 @@ const newTally = () => ({
   listsMs: [],
   changesMs: [],
   setbacks: {},
+  /** By client: how often it has tried to return. */
+  attempts: new Map(),
   unmarked: new Set(),
   marked: new Set(),
   left: new Set(),
@@ -59,6 +61,9 @@ const crowd = {
   },
   onLeave(user) {
     if (this.online.has(user)) tally.left.add(user);
+  },
+  onAttempt(client) {
+    tally.attempts.set(client, (tally.attempts.get(client) ?? 0) + 1);
   },
   onSetback(cause) {
     tally.setbacks[cause] = (tally.setbacks[cause] ?? 0) + 1;
@@ -152,6 +157,7 @@ const COMMANDS = {
       lists_ms: tally.listsMs,
       changes_ms: tally.changesMs,
       setbacks: tally.setbacks,
+      attempts: [...tally.attempts.values()],
       offline_unmarked: tally.unmarked.size,
       offline_marked: tally.marked.size,
       left: tally.left.size,
