@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from aiohttp import web
 
-from presence_actors.client import Interrupted, PresenceClient, Status, connect
+from presence_actors.backend.webhooks import Gone
+from presence_actors.client import Event, Interrupted, PresenceClient, Status, connect
 from presence_actors.core.gateway.clients.lifecycle import LAPSED
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.signing.tokens import mint
@@ -20,6 +21,8 @@ class App:
         self.clients: dict[str, PresenceClient] = {}
         #: {(user, status, certain): when the first such webhook came}.
         self.webhooks: dict[tuple[str, str, bool], float] = {}
+        #: The ids of the triggers that have fired.
+        self.fired: set[str] = set()
         #: The users that a friend has seen as certainly offline.
         self.seen_offline: set[str] = set()
         self.seen_present: set[str] = set()
@@ -45,7 +48,11 @@ class App:
             await asyncio.gather(*(one.close() for one in self.clients.values()))
 
     async def _take(self, request: web.BaseRequest) -> web.Response:
-        data = (await request.json())["data"]
+        body = await request.json()
+        data = body["data"]
+        if body["type"] == Gone.type:
+            self.fired.add(data["id"])
+            return web.Response()
         is_certain = data.get("certain", False)  # 0.2.0 does not say.
         self.webhooks.setdefault((data["user"], data["status"], is_certain), time.monotonic())
         return web.Response()
@@ -63,14 +70,17 @@ class App:
 
     async def _follow(self, user: str) -> None:
         async for event in self.clients[user].events():
-            if isinstance(event, Status) and event.status == "offline" and event.certain:
-                self.seen_offline.add(event.user)
-            elif isinstance(event, Status) and event.status not in ("offline", "unknown"):
-                self.seen_present.add(event.user)
-            elif isinstance(event, Interrupted):
-                self.interrupted.add(user)
-                if LAPSED in event.reason:
-                    self.sent_away.add(user)
+            self._note(user, event)
+
+    def _note(self, user: str, event: Event) -> None:
+        if isinstance(event, Status) and event.status == "offline" and event.certain:
+            self.seen_offline.add(event.user)
+        elif isinstance(event, Status) and event.status not in ("offline", "unknown"):
+            self.seen_present.add(event.user)
+        elif isinstance(event, Interrupted):
+            self.interrupted.add(user)
+            if LAPSED in event.reason:
+                self.sent_away.add(user)
 
     def is_certain(self) -> bool:
         """Return whether all clients are connected, and have no mark on any status."""

@@ -11,6 +11,7 @@ import pytest
 
 from presence_actors.lab.experiments.real.network import why_unavailable
 from tests.integration.machines.hosts import SYSTEM_PYTHON, download_wheels
+from tests.integration.machines.shared_ray import install_ray
 
 # ruff: noqa: S607  # the system's own programs
 
@@ -52,3 +53,9 @@ def wheels(disks: Path) -> Path:
     (folder := disks / "wheels").mkdir()
     download_wheels(folder)
     return folder
+
+
+@pytest.fixture(scope="session")
+def only_ray(disks: Path, wheels: Path) -> Path:
+    require_programs("haproxy", "curl", "setpriv")
+    return install_ray(Path(tempfile.mkdtemp(dir=disks)), wheels)

@@ -43,12 +43,19 @@ def steps(page: str, heading: str) -> list[str]:
 
 
 def download_wheels(folder: Path) -> None:
-    """Download the locked versions of what the service needs, for the system's Python."""
+    """Download the locked versions of what the service, its build and Ray's jobs need."""
     pins = re.findall(r"(?m)^([\w.-]+)(?:\[.*\])?(==\S+)", text_of(ROOT / "requirements.lock"))
     (folder / "pins").write_text("\n".join(map("".join, pins)))
-    needed = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]["dependencies"]
+    project = tomllib.loads(text_of(ROOT / "pyproject.toml"))
+    needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    needed.append("ray[default]")
     pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON]
     subprocess.run([*pip, "download", "-qq", "-c", "pins", *needed], cwd=folder, check=True)
+
+
+def copy_project(folder: Path) -> None:
+    others = shutil.ignore_patterns(".*", "__pycache__", "build", "node_modules", "tests")
+    shutil.copytree(ROOT, folder, symlinks=True, ignore=others)
 
 
 class Host:
@@ -99,8 +106,7 @@ class Laptop(Host):
     def __init__(self, network: Network) -> None:
         super().__init__(network, "laptop")
         self.clone = self.machine.disk / "clone"
-        others = shutil.ignore_patterns(".*", "__pycache__", "build", "node_modules", "tests")
-        shutil.copytree(ROOT, self.clone, symlinks=True, ignore=others)
+        copy_project(self.clone)
 
     def run(self, *scripts: str) -> str:
         return super().run("cd clone", *scripts)
