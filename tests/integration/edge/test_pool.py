@@ -125,7 +125,11 @@ async def test_connections_that_wait_when_the_port_closes_get_an_answer_and_no_m
 
 
 @pytest.mark.parametrize(("offset", "flag"), [(0, "--port"), (4, "--metrics-port")])
-async def test_another_program_on_a_shared_port_is_an_error(offset: int, flag: str) -> None:
+async def test_another_program_on_a_shared_port_is_an_error(
+    offset: int, flag: str, monkeypatch
+) -> None:
+    """A node finds that by itself, as it must on a machine that no command has checked."""
+    monkeypatch.setattr(one_process.preconditions, "require_free_ports", lambda _: None)
     first = first_of_free_ports(8)
     message = f"port {first + offset}.* the pool's port below {flag}"
     with (
