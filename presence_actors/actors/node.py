@@ -19,6 +19,7 @@ from ray.util.metrics import Counter, Gauge
 from presence_actors.actors.directory import Description, Directory, Seat, actor_of
 from presence_actors.actors.health.metrics import Reading, families, of_seat
 from presence_actors.actors.health.monitor import RayContact
+from presence_actors.actors.portable import repr_of_actors
 from presence_actors.actors.ray.context import (
     control_address,
     has_token,
@@ -61,6 +62,8 @@ class NodeActor:
         home: The machine that the actor is created for.
     """
 
+    __repr__ = repr_of_actors()
+
     def __init__(
         self, seats: Sequence[Seat], settings: Settings, *, first: bool, home: str = ""
     ) -> None:
@@ -70,6 +73,8 @@ class NodeActor:
             lower_kill_priority()
             raise_descriptor_limit()
         self._settings = settings
+        roles = " and ".join(f"{seat.role} {seat.node_name}" for seat in seats)
+        self.caption = f"presence {settings.release.version}: {roles}"
         is_local = is_loopback(ray_node())
         #: The part of a description that only the actor knows.
         self._facts = {
@@ -100,11 +105,6 @@ class NodeActor:
             self._watching.append(loop.create_task(_show_states([*self._hosted.values()])))
         for task in (*self._starting, *self._watching):
             exit_on_failure(task)
-
-    def __repr__(self) -> str:
-        """Return what Ray's dashboard shows beside the actor. Ray reads it once."""
-        seats = " and ".join(f"{seat.role} {seat.node_name}" for seat in self._hosted)
-        return f"presence {self._settings.release.version}: {seats}"
 
     async def describe(self) -> list[Description]:
         """Return the identity, addresses and health of each seat. Only the supervisor asks."""

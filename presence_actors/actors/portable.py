@@ -12,11 +12,11 @@ lists these names.
 
 import threading
 from collections.abc import Callable
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 
-__all__ = ["Portable"]
+__all__ = ["Portable", "repr_of_actors"]
 
 #: Ray unpickles in several threads, and msgspec can crash if two first use a type at once.
 _DECODING: Final = threading.Lock()
@@ -41,6 +41,18 @@ class Portable(msgspec.Struct, frozen=True):
 
     def __reduce__(self) -> tuple[Callable[..., "Portable"], tuple[type[Self], bytes]]:
         return restore, (type(self), msgspec.msgpack.encode(self))
+
+
+def repr_of_actors() -> Callable[[Any], str]:
+    """Return a `__repr__` that gives an actor's `caption`, which Ray's dashboard shows.
+
+    Ray pickles a local function with its code, so a release whose class lacks it can still load it.
+    """
+
+    def caption_of(self: Any) -> str:  # noqa: ANN401
+        return str(self.caption)
+
+    return caption_of
 
 
 def restore(kind: type[Portable], encoded: bytes) -> Portable:

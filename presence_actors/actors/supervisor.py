@@ -44,6 +44,7 @@ from presence_actors.actors.directory import (
     seat_of,
 )
 from presence_actors.actors.local.state_folder import command_for
+from presence_actors.actors.portable import repr_of_actors
 from presence_actors.actors.ray import actor_factory
 from presence_actors.actors.ray.actor_factory import in_thread
 from presence_actors.actors.ray.context import is_restarted, ray_node, show_state
@@ -88,8 +89,12 @@ class SupervisorActor:
         settings: The wanted configuration, secrets and release.
     """
 
+    __repr__ = repr_of_actors()
+
     def __init__(self, settings: Settings) -> None:
         start_logging(settings.config, actor=SUPERVISOR, default_folder=settings.default_log_folder)
+        zone = f"zone {settings.config.zone}, {settings.config.gateways} gateways"
+        self.caption = f"presence {settings.release.version}: supervisor of {zone}"
         self._settings = settings
         self._clock = SystemClock()
         self._supervision = Supervision(settings.config, started=self._clock.now().instant)
@@ -115,11 +120,6 @@ class SupervisorActor:
         self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines()))]
         for task in self._tasks:
             exit_on_failure(task)
-
-    def __repr__(self) -> str:
-        """Return what Ray's dashboard shows beside the actor. Ray reads it once."""
-        config, version = self._settings.config, self._settings.release.version
-        return f"presence {version}: supervisor of zone {config.zone}, {config.gateways} gateways"
 
     async def describe(self) -> list[Description]:
         """Return the latest description of every seat."""

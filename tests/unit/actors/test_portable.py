@@ -109,3 +109,4 @@ def test_what_other_releases_name_stays_in_place() -> None:
     for kind in (NodeActor, SupervisorActor):
         own = {name for name in vars(kind) if not name.startswith("__")}
         assert own == {*SHARED_METHODS[kind].split()}
+        assert "<locals>" in kind.__repr__.__qualname__
