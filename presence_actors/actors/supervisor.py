@@ -276,7 +276,7 @@ class SupervisorActor:
             with contextlib.suppress(TimeoutError, RayError):
                 listed = await asyncio.to_thread(actor_factory.machines, self._settings.config)
                 now = self._clock.now().instant
-                machines = self._machines.judged(listed, directory.ray_nodes.values(), now)
+                machines = self._machines.judged(listed, supervision.ray_nodes(), now)
                 seen.update(machines, directory.files.running.values())
                 await self._clear_machines(directory, machines)
                 successor = succession.successor(
@@ -498,7 +498,7 @@ class SupervisorActor:
 
     async def _place(self, name: str) -> str | None:
         listed = await in_thread(actor_factory.machines, self._settings.config)
-        used, now = self._supervision.directory.ray_nodes.values(), self._clock.now().instant
+        used, now = self._supervision.ray_nodes(), self._clock.now().instant
         machines, answers = self._machines.judged(listed, used, now), []
         if lost := self._reconciler.lost_machine(name, machines):
             workers = [one for one in self._supervision.describe() if one.role == "worker"]

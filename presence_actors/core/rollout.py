@@ -6,6 +6,7 @@ that restarts, or gets another wish halfway, continues from wherever the cluster
 Rules:
 
 * Missing actors start first, so that they can take clients and shards.
+* Gateways whose machines are about to end all drain at once, whatever else is wrong.
 * Shards move next. While workers have to restart, every shard has at least two replicas.
 * An actor is taken out of service only while all actors are healthy, and one at a time.
 * Its gateway drains until it has no session. Its worker then rests until nothing depends on it.
@@ -57,6 +58,8 @@ class Running(msgspec.Struct, frozen=True):
     actor: Actor
     #: Whether it has another release or other settings than wanted, or runs on the wrong machine.
     is_outdated: bool = False
+    #: Whether its machine is about to end, which also makes it outdated.
+    is_ending: bool = False
     #: Whether it answers and listens.
     is_up: bool = True
     #: Why it cannot be relied on, such as "a/w0 is not synced"; None if it is healthy.
@@ -149,6 +152,10 @@ def next_step(
         return Start(missing)
     if kept := [one for one in running if one.is_draining and one not in leaving]:
         return Undrain(kept[0].actor)
+    staying = [one for one in running if not one.is_ending]
+    for one in running:
+        if one.is_ending and one.accepts and (to := _receivers(one, wanted, staying)):
+            return Drain(one.actor, to)
     target = _placement(wanted, replicas, running)
     up = {one.actor.worker for one in running if one.is_up}
     if target != placed and up.issuperset(target.workers):

@@ -73,10 +73,22 @@ def test_two_of_three_machines_lose_no_record_after_a_short_notice(spares) -> No
         world.act("a/g0", Hide(user, ["alice"]))
     for machine in spares:
         world.join(machine)
-    assert drain(world, FIRST[1:], 15_000) == [True, True]
+    assert drain(world, FIRST[1:], 12_000) == [True, True]
     alice = watcher(world, 0)
     assert world.run_until(lambda: looks(alice) == {Look.PRESENT, Look.ABSENT}, 120_000)
     assert [user for user in USERS if "online" in statuses(alice, user)] == USERS[:1]
+
+
+def test_drained_machines_send_their_clients_away_together_also_across_a_handover() -> None:
+    """On a real Ray, the next supervisor took a drain back, and the second came too late."""
+    world = pool()
+    clients, alice = sign_in(world, [1, 2]), watcher(world, 0)
+    world.after(1_500, world.supervisors["a"].start_over)
+    moved = []
+    world.after(5_000, lambda: moved.extend(one.link[0] for one in clients))
+    assert drain(world, FIRST[1:], 30_000) == [True, True]
+    assert {*moved} == {"a/g0"}
+    assert {len([*status_frames(alice, user)]) for user in USERS} == {1}
 
 
 @pytest.mark.parametrize("notice", [False, *long_cases(True)])

@@ -11,7 +11,6 @@ from presence_actors.actors.control.spreading import (
     Move,
     is_lost_to_most,
     next_move,
-    refuges,
     sound_machines,
     urgent_moves,
 )
@@ -96,7 +95,7 @@ class Reconciler:
     @property
     def is_changing(self) -> bool:
         """Whether the cluster may differ from the wanted one, so that `plan` has work."""
-        if self._is_ordered or self._move or self._supervision.change:
+        if self._is_ordered or self._move or self._supervision.change or self._ending():
             return True
         return self._supervision.actors != actors_of(self._settings.config) or any(
             one.generation != self._settings.generation for one in self._supervision.describe()
@@ -105,7 +104,14 @@ class Reconciler:
     @property
     def spread_ms(self) -> int:
         """The time over which a gateway's clients are to move."""
-        return _MOVE_SPREAD_MS if self._move else self._settings.order.over_ms
+        return _MOVE_SPREAD_MS if self._move or self._ending() else self._settings.order.over_ms
+
+    def _ending(self) -> list[str]:
+        """Return the actors on machines that Ray drains, unless they have nowhere to go."""
+        drained = {at for at, one in self._live.items() if one.ends_at is not None}
+        if not (drained and any(one.is_usable for one in self._live.values())):
+            return []
+        return [one.actor for one in self._supervision.describe() if one.host in drained]
 
     def note_machines(self, machines: Mapping[str, Machine], *, may_move: bool = True) -> None:
         """Plan to move an actor if it is on an unwanted machine, or on a crowded one."""
@@ -145,8 +151,7 @@ class Reconciler:
         source = next((one.host for one in described if one.actor == actor), None)
         target = self.machine_for(seats[0])
         if target and target in live and not live[target].is_wanted:
-            # As in a rolling restart, during which Ray has begun to drain its machine.
-            others = refuges(described, live, supervision.silent)
+            others = sound_machines(described, live, supervision.silent)
             target = min(others, key=self._load(seats[0]).__getitem__, default=None)
         if not (source and target) or target == source:
             return None
@@ -242,13 +247,15 @@ class Reconciler:
             or (ailment is not None and name in self._starting)
         )
         is_stale = any(one.generation != self._settings.generation for one in described)
-        is_misplaced = self._move is not None and self._move.actor == name
+        is_ending = name in self._ending()
+        is_misplaced = is_ending or (self._move is not None and self._move.actor == name)
         # An actor that an earlier supervisor has created may fail before it can report anything.
         is_suspect = is_broken and not described and name in supervision.adopted
         layout, progress, worker = self._layout, supervision.progress(), actor.worker
         return Running(
             actor,
             is_outdated=is_stale or is_misplaced or is_suspect,
+            is_ending=is_ending,
             is_up=failure is None,
             ailment=ailment,
             is_broken=is_broken,

@@ -22,7 +22,6 @@ __all__ = [
     "Move",
     "is_lost_to_most",
     "next_move",
-    "refuges",
     "sound_machines",
     "urgent_moves",
 ]
@@ -30,7 +29,7 @@ __all__ = [
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
 #: This long before Ray ends a machine that it drains, the remaining actors leave all at once.
-LAST_CALL_MS: Final = 15_000
+LAST_CALL_MS: Final = 12_000
 #: How long a machine must have gone unheard before its actors start elsewhere. After a long cut,
 #: Ray restarts on all machines that it had given up, and those are back within this time.
 UNHEARD_MS: Final = 20_000
@@ -148,7 +147,7 @@ def urgent_moves(
         wall: The current time.
     """
     answering = [one for one in described if one.actor not in silent]
-    targets = refuges(described, machines, silent)
+    targets = _refuges(described, machines, silent)
 
     def is_ending(one: Description) -> bool:
         ends_at = machines[one.host].ends_at if one.host in machines else None
@@ -157,7 +156,7 @@ def urgent_moves(
     return _to_emptiest(answering, targets, is_ending) if targets else []
 
 
-def refuges(
+def _refuges(
     described: Sequence[Description], machines: Mapping[str, Machine], silent: Collection[str]
 ) -> list[str]:
     """Return where the file of a worker in a hurry is safest: beside an actor that runs.

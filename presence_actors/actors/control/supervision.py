@@ -182,6 +182,10 @@ class Supervision:
             if one.progress is not None and one.actor not in self._silent_since
         }
 
+    def ray_nodes(self) -> list[str]:
+        """Return the Ray nodes on which actors are known to have started."""
+        return [*self._directory.ray_nodes.values(), *(one.ray_node for one in self.describe())]
+
     def describe(self) -> list[Description]:
         """Return the latest description of every actor that has reported, in seat order."""
         return [self._described[name] for name in self._seats if name in self._described]

@@ -4,10 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.control.fitness import Fitness
+from presence_actors.actors.control.spreading import Move
 from presence_actors.actors.control.succession import Succession, sized_for
 from presence_actors.actors.directory import Machine
 from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.config import ClusterConfig
+from presence_actors.core.instants import Now
 from tests.unit.actors.control.test_reconciler import CONFIG, Stage
 
 X, Y, Z = (Machine(name) for name in "XYZ")
@@ -58,6 +60,7 @@ def test_a_node_of_a_drained_machine_goes_to_its_file_also_under_the_next_superv
     stage.order("old", is_ordered=False)
     stage.round()
     stage.reconciler.note_machines(machines, may_move=False)
+    assert stage.reconciler.take_urgent_moves(Now(0, 98_000)) == [Move("node-0", "y")]
     assert stage.reconciler.plan_removal("node-0") == (("x", "y"), [])
     del stage.nodes["node-0"]
     stage.order("old", is_ordered=False)
