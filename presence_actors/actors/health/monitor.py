@@ -424,14 +424,14 @@ def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = (
         memory_total_bytes=total_bytes,
         folders={purpose: _space(path) for purpose, path in folders.items()},
         key_files=modes_of(key_files),
-        has_temporary_data="data" in folders and is_temporary(Path(folders["data"])),
+        has_temporary_data="data" in folders and is_in_temp_folder(Path(folders["data"])),
         niceness=os.getpriority(os.PRIO_PROCESS, 0),
         oom_score_adj=oom_score_adj(),
         has_memory_monitor=os.environ.get("RAY_memory_monitor_refresh_ms") != "0",  # noqa: SIM112
     )
 
 
-def is_temporary(folder: Path, roots: Iterable[str] = _TEMPORARY) -> bool:
+def is_in_temp_folder(folder: Path, roots: Iterable[str] = _TEMPORARY) -> bool:
     """Return whether a folder is in a temporary one of the system, or in Ray's."""
     real, temporary = folder.resolve(), {Path(root).resolve() for root in roots}
     return any(

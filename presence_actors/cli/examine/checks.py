@@ -40,6 +40,7 @@ from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.health.racks import Aftermath, judge_racks
 from presence_actors.actors.health.survey import COMMAND, Survey, clock_offsets
 from presence_actors.actors.local.state_folder import command_for
+from presence_actors.actors.release import is_temporary
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.shared.placement import gateway_beside
@@ -66,8 +67,6 @@ _BACKLOG: Final = 4_096
 _CPU_WAIT_SHARE_HIGH: Final = 0.2
 #: From here on, the kernel kills a small process before one that has half of the memory.
 _OOM_SCORE_HIGH: Final = 500
-#: Where Ray unpacks the folder of a job. It sets the permissions there, and not the operator.
-_UPLOADED: Final = "/runtime_resources/working_dir_files/"
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _AREAS: Final = {
     TroubleKind.CLOCK_OFF: "clocks",
@@ -243,7 +242,7 @@ def _machine(host: str, environment: Environment) -> Iterator[Check]:
         )
         yield Check("files", Level.WARNING, text)
     for path, mode in environment.key_files.items():
-        if _UPLOADED in path:
+        if is_temporary(path):  # Ray has unpacked it, and not the operator.
             name = path.rpartition("/")[2]
             yield Check("files", Level.OK, f"{name} came with a job, so Ray's users can read it")
         else:

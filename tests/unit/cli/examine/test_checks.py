@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.directory import FolderSpace, GatewayEntry
-from presence_actors.actors.health.monitor import is_temporary, measure_environment, memory
+from presence_actors.actors.health.monitor import is_in_temp_folder, measure_environment, memory
 from presence_actors.cli.examine.checks import check_survey
 from presence_actors.core.messages import Layout, Lease, Roster
 from presence_actors.links.certificates import CertificateInfo
@@ -109,7 +109,7 @@ def test_a_folder_is_temporary_below_that_of_the_system_or_of_ray(tmp_path) -> N
     (tmp_path / "ray/session_latest").symlink_to("gone")
     (tmp_path / "link").symlink_to("tmp")
     names = ("tmp", "tmp/data", "link/data", "ray/session_1/data", "tmp2/data")
-    found = [is_temporary(tmp_path / name, [str(tmp_path / "tmp")]) for name in names]
+    found = [is_in_temp_folder(tmp_path / name, [str(tmp_path / "tmp")]) for name in names]
     assert found == [True, True, True, True, False]
     assert measure_environment({"data": "/tmp"}).has_temporary_data  # noqa: S108
     assert not measure_environment({"data": "/", "log": "/tmp"}).has_temporary_data  # noqa: S108
