@@ -56,8 +56,9 @@ _CACHED_MAX: Final = 1_024
 #: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
 #: Connections to accept for each second since some were left pending, and at most in one iteration.
+#: A storm makes iterations long, and a lower limit would leave its clients in the kernel's queue.
 _ACCEPTS_PER_S: Final = 4_000
-_ACCEPTS_PER_TURN_MAX: Final = 160
+_ACCEPTS_PER_TURN_MAX: Final = 640
 
 #: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
 #: `Acceptor` takes this many within a second. A longer queue would outlast its clients' patience.

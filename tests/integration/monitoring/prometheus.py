@@ -112,7 +112,8 @@ class Prometheus:
 def running(folder: Path, *, ports: Sequence[int], token_file: Path) -> Iterator[Prometheus]:
     """Run Prometheus with the shipped files, adapted as their comments say.
 
-    Only addresses and durations differ: minutes become seconds.
+    Only addresses and durations differ: minutes become seconds. The alert for a lack of CPU keeps
+    its own, since other tests do take the cores.
     """
     text = CONFIG.read_text().replace("# authorization:", "authorization:")
     text = text.replace("/etc/presence/metrics-token", str(token_file))
@@ -125,6 +126,7 @@ def running(folder: Path, *, ports: Sequence[int], token_file: Path) -> Iterator
     ]
     (folder / CONFIG.name).write_text(yaml.safe_dump(config))
     rules = re.sub(r"for: \d+m", "for: 1s", ALERTS.read_text())
+    rules = re.sub(r"(cpu_wait_seconds.*\s+for: )1s", r"\g<1>5m", rules)
     (folder / ALERTS.name).write_text(re.sub(r"\[\d+m\]", "[3s]", rules))
     port = first_of_free_ports(1)
     command = [
