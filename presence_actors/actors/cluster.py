@@ -29,7 +29,7 @@ from presence_actors.actors.control.readiness import (
     Progress,
     wait_until_ready,
 )
-from presence_actors.actors.control.succession import sized_for
+from presence_actors.actors.control.sizes import resized, sized_for
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Change,
@@ -503,7 +503,7 @@ class Cluster:
                 f"cluster {self.config.zone} follows its machines",
                 remedy="add or drain a machine, or restart it with another --nodes-per-machine",
             )
-        config = change_rules.resized(
+        config = resized(
             running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
         )
         order = replace(running.order, is_restart=self._is_restarting(running), over_ms=over_ms)
@@ -566,7 +566,7 @@ class Cluster:
             is_kept = config.nodes_per_machine == running.config.nodes_per_machine
             nodes = running.config.nodes if is_kept else sized_for(config, len(hosts)).nodes
             nodes = max(nodes, config.replicas)
-            config = change_rules.resized(config, nodes=nodes, replicas=config.replicas)
+            config = resized(config, nodes=nodes, replicas=config.replicas)
             wanted = replace(wanted, config=config)
         # Unchanged settings restart every process, unless the command only continues a restart.
         is_repeated = generation_of(wanted) == running.generation and not self._is_restarting(

@@ -7,14 +7,12 @@ from collections.abc import Iterable, Sequence
 from itertools import permutations
 from typing import Final
 
-import msgspec
-
 from presence_actors.actors.directory import Directory, Inspection
 from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, command_for
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import zone_of
-from presence_actors.errors import ConfigError, UsageError
+from presence_actors.errors import UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.wire.peer import LAYOUTS_SINCE
 
@@ -25,10 +23,8 @@ __all__ = [
     "require_same_tokens",
     "require_stand_ins",
     "require_zones_follow_layouts",
-    "resized",
 ]
 
-_REPLICAS: Final = ClusterConfig().replicas
 #: Constraints between a timeout of one process and an interval of another:
 #: (the longer setting, the least factor, the shorter setting).
 _ACROSS_PROCESSES: Final = (
@@ -37,41 +33,6 @@ _ACROSS_PROCESSES: Final = (
     ("unreachable_after_ms", 1, "peer_silence_ms"),
     ("unreachable_ms_max", 1, "grace_gateway_ms"),
 )
-
-
-def resized(
-    config: ClusterConfig,
-    *,
-    nodes: int | None = None,
-    workers: int | None = None,
-    gateways: int | None = None,
-    replicas: int | None = None,
-) -> ClusterConfig:
-    """Return a configuration with other counts, as in `Cluster.scale`.
-
-    Raises:
-        PresenceError: The counts are invalid.
-    """
-    if nodes is None and workers is None and gateways is None:
-        nodes, workers, gateways = config.nodes, config.workers, config.gateways
-    elif nodes is None:
-        nodes = 0
-        workers = config.workers if workers is None else workers
-        gateways = config.gateways if gateways is None else gateways
-    elif workers is not None or gateways is not None:
-        raise UsageError(
-            "--nodes cannot be combined with --workers or --gateways",
-            remedy="give --nodes for processes with both roles, or the others for separate ones",
-        )
-    elif nodes < 1:
-        raise ConfigError("nodes", nodes, "must be at least 1")
-    else:
-        workers = gateways = nodes
-    if replicas is None:
-        is_default = config.replicas == min(config.workers, _REPLICAS)
-        replicas = min(workers, _REPLICAS) if is_default else config.replicas
-    counts = {"nodes": nodes, "workers": workers, "gateways": gateways, "replicas": replicas}
-    return msgspec.structs.replace(config, **counts).check()
 
 
 def fixed_difference(running: ClusterConfig, wanted: ClusterConfig) -> str | None:

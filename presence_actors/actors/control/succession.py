@@ -6,39 +6,19 @@ that a reboot moves no shard. Their nodes have long moved to the others by then,
 keeps its size. So a change of size never decides which side of a cut has the majority.
 """
 
-import contextlib
 from collections import Counter
 from collections.abc import Mapping
-from typing import Final
 
 from msgspec.structs import replace
 
-from presence_actors.actors.control.change_rules import resized
+from presence_actors.actors.control.sizes import sized_for
 from presence_actors.actors.control.spreading import AWAY_MS_MAX
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import Machine
 from presence_actors.actors.settings import Settings
-from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import Instant
-from presence_actors.errors import ConfigError
 
-__all__ = ["Succession", "sized_for"]
-
-#: A rolling restart needs a second node.
-_NODES_MIN: Final = 2
-
-
-def sized_for(config: ClusterConfig, machines: int) -> ClusterConfig:
-    """Return a pool's configuration for this many machines, as far as its ports have room.
-
-    >>> [sized_for(ClusterConfig(nodes_per_machine=1), count).nodes for count in (1, 2, 5)]
-    [2, 2, 5]
-    """
-    least = max(_NODES_MIN, config.replicas)
-    for nodes in range(config.nodes_per_machine * machines, least, -1):
-        with contextlib.suppress(ConfigError):
-            return resized(config, nodes=nodes, replicas=config.replicas)
-    return resized(config, nodes=least, replicas=config.replicas)
+__all__ = ["Succession"]
 
 
 class Succession:

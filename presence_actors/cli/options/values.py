@@ -384,7 +384,8 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
     Raises:
         UsageError: It differs. The message says how, and which command applies the options.
     """
-    from presence_actors.actors.control.change_rules import fixed_difference, resized
+    from presence_actors.actors.control.change_rules import fixed_difference
+    from presence_actors.actors.control.sizes import resized
     from presence_actors.actors.local.state_folder import command_for
 
     found = differences(running, requested)

@@ -7,8 +7,8 @@ from presence_actors.actors.control.change_rules import (
     require_coexistence,
     require_same_tokens,
     require_stand_ins,
-    resized,
 )
+from presence_actors.actors.control.sizes import resized
 from presence_actors.actors.directory import Directory, GatewayEntry, WorkerEntry
 from presence_actors.actors.release import Release
 from presence_actors.actors.settings import Order, Secret, Settings, generation_of

@@ -4,8 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.control.fitness import Fitness
+from presence_actors.actors.control.sizes import sized_for
 from presence_actors.actors.control.spreading import Move
-from presence_actors.actors.control.succession import Succession, sized_for
+from presence_actors.actors.control.succession import Succession
 from presence_actors.actors.directory import Machine
 from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.config import ClusterConfig

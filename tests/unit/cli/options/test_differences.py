@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from presence_actors.actors.control.succession import sized_for
+from presence_actors.actors.control.sizes import sized_for
 from presence_actors.actors.release import Release, this_release
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.options.flags import given_options
