@@ -134,12 +134,22 @@ class Crowd(App):
         self.interruptions += isinstance(event, Interrupted)
         self.marks += isinstance(event, Status) and not event.certain
 
-    def _is_served(self) -> bool:
-        return self.is_certain() and all(
-            (status.status == "online") == (user in self._visible)
-            for client in self.clients.values()
-            for user, status in client.machine.statuses.items()
+    def _is_served(self, user: str) -> bool:
+        client = self.clients[user]
+        return client.connected and all(
+            status.certain and (status.status == "online") == (friend in self._visible)
+            for friend, status in client.machine.statuses.items()
         )
+
+    async def _see_each_served(self) -> None:
+        """Not all at one moment, since somebody is always on the move while clients level out."""
+        waiting = {*self._users}
+
+        def have_been_served() -> bool:
+            waiting.difference_update([*filter(self._is_served, waiting)])
+            return not waiting
+
+        await eventually(have_been_served, within_s=SETTLED_MS / 1_000, what="all are served")
 
     def _assert_nobody_is_wronged(self) -> None:
         told = {user for user, status, certain in self.webhooks if status == "offline" and certain}
@@ -154,7 +164,7 @@ class Crowd(App):
 
     async def _check(self) -> None:
         self._assert_nobody_is_wronged()
-        await eventually(self._is_served, within_s=SETTLED_MS / 1_000, what="all are served")
+        await self._see_each_served()
         await self._see_a_visitor_leave()
         self._assert_nobody_is_wronged()
         assert self.seen_present >= self._visible

@@ -96,7 +96,7 @@ def shards_of_workers(ray: SharedRay) -> dict[str, set[int]]:
 def test_clients_level_out_after_growing_and_then_stay(ray, crowd, grown_at) -> None:
     def is_level() -> bool:
         counts = crowd.gateways()
-        return counts.total() == CLIENTS and max(counts.values()) <= 1.25 * CLIENTS / 5
+        return len(counts) == 5 and max(counts.values()) <= 1.25 * counts.total() / 5
 
     within(LEVEL_S, is_level, "the clients are level", since=grown_at)
     report(f"level after {seconds_since(grown_at)}: {dict(crowd.gateways())}")
@@ -112,6 +112,7 @@ def test_clients_level_out_after_growing_and_then_stay(ray, crowd, grown_at) -> 
     report(f"{moves} moves have led to {dict(crowd.gateways())}")
     assert crowd.interruptions == moves
     assert is_level()
+    assert crowd.gateways().total() == CLIENTS
     crowd.check()
 
 
@@ -121,6 +122,7 @@ def test_a_reboot_moves_no_shard(ray, crowd, grown_at) -> None:
     assert all(before.values())
 
     def has_moved_none() -> bool:
+        time.sleep(5)  # Each job costs seconds of CPU time.
         found = shards_of_workers(ray)
         assert all(shards <= before[name] for name, shards in found.items()), (before, found)
         return found == before
