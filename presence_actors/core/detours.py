@@ -7,6 +7,8 @@ chooses the way, since only it knows what arrives:
   hear. It tries one after the other, and stays with the first that brings a frame back.
 * A seat that is asked sends its frames through that worker. On the link itself it sends only
   *probes*, by which the asker finds out that the link is back.
+* A question that is late itself is ignored. Its way would be no use, and would be taken up even
+  after the link has healed.
 
 The two directions are independent, so a peer has a state for each: `_Inbound` and `_Outbound`.
 `Detours._inbound` and `_outbound` derive them from the times in `_Peer`.
@@ -28,6 +30,7 @@ from presence_actors.core.events import ClusterChanged, MessagesReceived
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Detour, PeerMessage
+from presence_actors.core.shared.clocks import PeerClocks
 from presence_actors.core.shared.placement import worker_beside
 from presence_actors.core.shared.returns import LONG_AGO
 
@@ -90,7 +93,8 @@ class _Peer:
 class Detours:
     """The ways between one seat and the other seats of its zone."""
 
-    def __init__(self, node: NodeId, knobs: Knobs) -> None:
+    def __init__(self, node: NodeId, knobs: Knobs, clocks: PeerClocks) -> None:
+        self._clocks = clocks
         self._node, self._name, self._knobs = node, name_of(node), knobs
         self._workers: list[NodeName] = []
         #: Empty in a zone that is too small for detours.
@@ -160,7 +164,8 @@ class Detours:
         if detour.messages:
             peer.detoured_at = now
             return True, []
-        peer.way, peer.way_until = through, now + 2 * self._knobs.peer_silence_ms
+        if self._clocks.age_ms(detour.sender, detour.sent, now) < self._knobs.peer_silence_ms:
+            peer.way, peer.way_until = through, now + 2 * self._knobs.peer_silence_ms
         # A worker sends a gateway nothing without a beat, so it cannot wait for a frame to ask.
         return False, self._ask(name, peer, now)
 
@@ -191,10 +196,11 @@ class Detours:
         sends = self._ask(name, peer, now)
         if peer.way is None or self._outbound(peer, now) is not _Outbound.ROUND:
             return [send, *sends]
-        sends.append(Send(peer.way, [Detour(self._node, name, now, send.messages)]))
+        sent = self._clocks.shown_to(name, now)
+        sends.append(Send(peer.way, [Detour(self._node, name, sent, send.messages)]))
         if now >= peer.probe_at:
             peer.probe_at = now + self._knobs.gateway_beat_ms // 2
-            sends.append(Send(name, [Detour(self._node, name, now)]))
+            sends.append(Send(name, [Detour(self._node, name, sent)]))
         return sends
 
     def _ask(self, name: NodeName, peer: _Peer, now: Instant) -> list[Send]:
@@ -207,7 +213,7 @@ class Detours:
         if peer.carrier is None:
             return []
         peer.ask_at = now + self._knobs.gateway_beat_ms // 4
-        return [Send(peer.carrier, [Detour(self._node, name, now)])]
+        return [Send(peer.carrier, [Detour(self._node, name, self._clocks.shown_to(name, now))])]
 
     def _next_carrier(self, name: NodeName, peer: _Peer, now: Instant) -> NodeName | None:
         """Return the next worker of a third machine that we hear. Each seat begins with another."""

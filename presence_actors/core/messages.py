@@ -473,7 +473,7 @@ class Detour(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
     sender: NodeId
     to: NodeName
-    #: On the sender's monotonic clock.
+    #: On the sender's monotonic clock, as in `Timing.sent`.
     sent: _Instant
     messages: list[PeerMessage] = []
 

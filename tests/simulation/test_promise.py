@@ -322,7 +322,7 @@ def test_the_judge_finds_no_breach(seed: int) -> None:
 
 
 SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341, 930275, 930300)
-SICK += (2000116, 2000144, 2000158, 3000115, 3000130, 3000176, 3000228)
+SICK += (2000116, 2000144, 2000158, 3000115, 3000130, 3000176, 3000228, 4000044)
 # A player returns while her trigger waits for a slow receiver.
 SICK += (17,)
 # Pools. In the second, a machine returns from a cut without the code.

@@ -158,7 +158,7 @@ class WorkerMachine:
         self._returns = WorkerReturns(knobs, now, ended)
         self._attendance = Attendance(node, knobs, now.instant)
         self._clocks = PeerClocks(node, knobs, now)
-        self._detours = Detours(node, knobs)
+        self._detours = Detours(node, knobs, self._clocks)
         #: Set while the replicas wait for those clocks, to the end of the wait.
         self._starts_by: Instant | None = None
         #: Set from a start of the replicas without those clocks until they have been heard.

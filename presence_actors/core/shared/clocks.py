@@ -126,8 +126,17 @@ class PeerClocks:
         echo = None if reading is None else Instant(max(0, reading.at(now.instant) - age_ms))
         life = 0 if reading is None else reading.life
         correction_ms = self.correction_ms if self._has_votes else None
-        sent = now.instant if reading is None else Instant(now.instant + reading.lost_ms)
-        return Timing(sent, now.wall, echo, life, correction_ms)
+        return Timing(self.shown_to(peer, now.instant), now.wall, echo, life, correction_ms)
+
+    def shown_to(self, peer: NodeName, now: Instant) -> Instant:
+        """Return our monotonic clock as a peer knows it, with the time that it has lost."""
+        reading = self._readings.get(peer)
+        return now if reading is None else Instant(now + reading.lost_ms)
+
+    def age_ms(self, peer: NodeId, sent: Instant, now: Instant) -> int:
+        """Return how long ago, at least, a peer has shown us this time."""
+        reading = self._readings.get(name_of(peer))
+        return reading.at(now) - sent if reading is not None and reading.node == peer else 0
 
     def late_ms(self, peer: NodeId) -> int:
         """Return how old a peer's last dated message was. An earlier release dates none."""

@@ -7,7 +7,9 @@ from presence_actors.core.detours import Detours
 from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged, MessagesReceived
 from presence_actors.core.ids import mint_node_id
-from presence_actors.core.messages import Detour, Worker
+from presence_actors.core.instants import Now
+from presence_actors.core.messages import Detour, Timing, Worker
+from presence_actors.core.shared.clocks import PeerClocks
 
 ANSWER = Send("a/g0", ["an answer"])
 
@@ -18,7 +20,9 @@ def node(name):
 
 @pytest.fixture
 def detours():
-    detours = Detours(node("a/w2"), Knobs())
+    clocks = PeerClocks(node("a/w2"), Knobs(), Now(10_000, 0))
+    clocks.note(node("a/g0"), Timing(500, 0, None, 0, None))
+    detours = Detours(node("a/w2"), Knobs(), clocks)
     workers = [Worker(f"a/w{number}", "") for number in range(4)]
     detours.note_cluster(ClusterChanged(workers, {f"a/g{number}": "" for number in range(4)}))
     detours.note_frame(MessagesReceived(node("a/g0"), []), 0, 10_000)
@@ -61,3 +65,10 @@ def test_a_frame_that_was_overtaken_on_the_detour_is_no_sign_that_the_link_is_ba
         MessagesReceived(node("a/g0"), [Detour(node("a/g0"), "a/w2", 500)]), 0, 12_200
     )
     assert carriers(detours, 12_200) == []
+
+
+@pytest.mark.parametrize(("sent", "is_direct"), [(2_400, False), (600, True)])
+def test_a_question_that_is_late_itself_opens_no_detour(detours, sent, is_direct):
+    detours.note_frame(MessagesReceived(node("a/w3"), []), 0, 12_000)
+    detours.take(node("a/w3"), Detour(node("a/g0"), "a/w2", sent), 12_000)
+    assert (ANSWER in detours.route([ANSWER], 12_000)) == is_direct
