@@ -28,6 +28,8 @@ ABSENT = 200
 _UNSAVED_S = 2
 #: About the shortest wait that a trigger may have.
 _GONE_S = 4
+#: The statuses of a user who does nothing. The second comes after ten minutes.
+_IDLE = ("online", "away")
 
 
 class Crowd(App):
@@ -137,7 +139,7 @@ class Crowd(App):
     def _is_served(self, user: str) -> bool:
         client = self.clients[user]
         return client.connected and all(
-            status.certain and (status.status == "online") == (friend in self._visible)
+            status.certain and status.status in (_IDLE if friend in self._visible else ("offline",))
             for friend, status in client.machine.statuses.items()
         )
 
