@@ -25,7 +25,6 @@ async def test_a_refusal_shows_and_the_hint_opens_all_without_a_webhook(browser_
     async def enter(token: str) -> None:
         await page.until("it asks for a token", _ASKS, within_s=5)
         await page.look(f"document.querySelector('#token').value = {json.dumps(token)}")
-        await page.click("#token-form button")
 
     async with (
         WebhookReceiver(KEY) as app,
@@ -36,12 +35,15 @@ async def test_a_refusal_shows_and_the_hint_opens_all_without_a_webhook(browser_
         hint = await page.until("it has loaded", "document.querySelector('#token')?.placeholder")
         words = hint.partition("presence ")[2].split()
         await enter(mint(words[1], key=KEY))
+        # A banner may still appear, and would move the button from under a click.
+        await page.key("Enter")
         await page.until("the refusal shows", f"/^Refused: .?lobby/.test({_BANNER})", within_s=5)
 
         (tmp_path / "key").write_bytes(KEY)
         (tmp_path / "key").chmod(0o600)
         command = [sys.executable, "-m", "presence_actors.cli", *words, "--key-file", "key"]
         await enter(subprocess.check_output(command, cwd=tmp_path, text=True))  # noqa: ASYNC221
+        await page.click("#token-form button")
         await page.until("the lobby has loaded", f"!{_BANNER} && !({_ASKS})")
         async with connect(server.url, mint("ann", key=KEY, join=["lobby"])) as ann:
             await ann.join("lobby")
