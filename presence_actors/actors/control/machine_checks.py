@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from ray.exceptions import GetTimeoutError, RayError
 
 from presence_actors.actors.control.fitness import Fitness
-from presence_actors.actors.control.preconditions import require_usable_machine
 from presence_actors.actors.directory import Machine
 from presence_actors.actors.ray import actor_factory, context
 from presence_actors.actors.release import (
@@ -167,6 +166,9 @@ def hindrance_on(settings: Settings, machine: str, *, is_vacant: bool = True) ->
 
 def hindrance_here(encoded: bytes, *, is_vacant: bool) -> str:
     """Return why a node with these settings cannot start on this process's machine, or ""."""
+    # Imported lazily: it loads much of a gateway, which the supervisor has no use for.
+    from presence_actors.actors.control.preconditions import require_usable_machine  # noqa: PLC0415
+
     settings = Settings.from_bytes(encoded)
     if this_release().digest != settings.release.digest:
         return f"{this_release().folder} has other code than release {settings.release}"
