@@ -10,12 +10,14 @@
 import { Activities } from "./lib/activities.js"
 import { LATE, OTHER_USER, Permits, Tokens } from "./lib/credentials.js"
 import { Device } from "./lib/device.js"
+import { Emitter } from "./lib/emitter.js"
 import { LoggedOut, PresenceError, isTemporary } from "./lib/errors.js"
 import { Handle } from "./lib/handle.js"
 import { roomTopic, userNames, userOf, userTopic } from "./lib/names.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts, textOf } from "./lib/requests.js"
 import { now, resendMs } from "./lib/time.js"
+import { Warnings } from "./lib/warnings.js"
 
 export { LoggedOut, PresenceError }
 
@@ -104,33 +106,6 @@ const noConnection = (url, cause) => {
   return `${what}: check that a gateway runs there, that any proxy passes WebSockets${allowed}`
 }
 
-class Emitter {
-  #listeners = new Set()
-
-  _on = (kind) => (handler) => {
-    const listener = [kind, handler]
-    this.#listeners.add(listener)
-    return () => this.#listeners.delete(listener)
-  }
-
-  _handles(kind) {
-    return [...this.#listeners].some(([listenerKind]) => listenerKind === kind)
-  }
-
-  /** Call the handlers. An exception is rethrown in a microtask, so the others still run. */
-  _fire(kind, event) {
-    for (const [listenerKind, handler] of this.#listeners) {
-      try {
-        if (listenerKind === kind) handler(event)
-      } catch (error) {
-        queueMicrotask(() => {
-          throw error
-        })
-      }
-    }
-  }
-}
-
 /** The messages of one room. The gateway sends them only while the application has a handler. */
 class Messages extends Emitter {
   #client
@@ -167,7 +142,7 @@ class Messages extends Emitter {
     this.#client._once({ type: "listen", topic: this.#topic }).catch((error) => {
       if (isTemporary(error)) {
         this.#retryTimer = setTimeout(() => this.listen(), resendMs(error.retryAfterMs))
-      } else if (!error.action) this.#client._fire("refused", error)
+      } else if (!error.action) this.#client._refuse(error)
       // A missing permission refuses the room's `sub` too, which reports it.
     })
   }
@@ -195,7 +170,7 @@ class Messages extends Emitter {
       }
     })
     // Few callers await a cursor, and an unhandled rejection would end a Node.js process.
-    sent.catch((error) => this.#client._fire("refused", error))
+    sent.catch((error) => this.#client._refuse(error))
     return sent
   }
 
@@ -290,6 +265,8 @@ class Room extends Emitter {
   /** The handles that have handlers, and the one that was returned last. */
   _listening = new Set()
   _latest
+  /** Whether the application has taken a `ready` that is still to tell it of a refusal. */
+  _isAwaited = false
 
   constructor(client, topic) {
     super()
@@ -513,6 +490,7 @@ class Room extends Emitter {
 
   #noteSynced() {
     this.synced = true
+    this._isAwaited = false
     this._resolve(this)
     // A gateway with a partial view would have sent that view first.
     if (this.#viewReceived) this._clearStale()
@@ -692,6 +670,7 @@ class Client extends Emitter {
   #observed = new Map()
   _watches = new Set()
   #tokens
+  #warnings = new Warnings()
   #requests = new Requests({
     isOpen: () => !!this.#socket,
     write: (text, { type, topic }) => {
@@ -741,7 +720,7 @@ class Client extends Emitter {
     })
     this.#device = new Device(this.#options, {
       request: (status) => this._request({ type: "set", status }),
-      onRefused: (error) => this._fire("refused", error),
+      onRefused: (error) => this._refuse(error),
       noteUse: (report) => this.#noteUse(report),
       leave: (status) => this.#enterBackground(status),
       dial: () => this.#dial(),
@@ -763,7 +742,7 @@ class Client extends Emitter {
     const room = handle._shared
     room.set(meta).catch((error) => {
       if (!error.retrying) room._reject(error)
-      this.#refuse(room, error)
+      this._refuse(error, room)
     })
     return handle
   }
@@ -801,7 +780,7 @@ class Client extends Emitter {
   watch(users, options) {
     const watch = new Watch(this)
     this._watches.add(watch)
-    watch.add(users, options).catch((error) => this._fire("refused", error))
+    watch.add(users, options).catch((error) => this._refuse(error))
     return watch
   }
 
@@ -940,9 +919,21 @@ class Client extends Emitter {
     return room
   }
 
-  #refuse(room, error) {
-    if (!this.ended) room?._fire("refused", error)
+  /** Report a refusal that no call may be waiting for. */
+  _refuse(error, room) {
+    if (this.ended) return
+    const isHandled = room?._handles("refused") || (room?._isAwaited && !error.retrying)
+    if (!isHandled) this._warn(error)
+    room?._fire("refused", error)
     this._fire("refused", error)
+  }
+
+  /** Warn of a refusal unless the application takes them all. The end of a room or session is none. */
+  _warn(error) {
+    const isEnd = typeof error.code === "number" || error.code === "left"
+    // The permission to join includes watching. So the join is refused next, and names the mistake better.
+    const isJoining = error.action === "watch" && this.#requests.flights.some(({ frame }) => frame.topic === error.target && frame.type === "set")
+    if (!isEnd && !isJoining && !this._handles("refused")) this.#warnings.note(error)
   }
 
   #watched() {
@@ -983,7 +974,7 @@ class Client extends Emitter {
   #refuseJoin(topic, refusal) {
     const error = this.#judge(refusal, true)
     if (!error.retrying) this.#rooms.delete(topic)
-    this.#refuse(this.#observed.get(topic), error)
+    this._refuse(error, this.#observed.get(topic))
   }
 
   #refuseWatch(topic, refusal) {
@@ -991,13 +982,13 @@ class Client extends Emitter {
     const error = this.#judge(refusal, room?._wasAccepted)
     if (error.retrying) room?._suspend()
     else if (this.#drop(topic, error) && error.target) room._clear()
-    this.#refuse(room, error)
+    this._refuse(error, room)
   }
 
   #refuseUser(user, refusal) {
     const error = this.#judge({ ...refusal, target: userTopic(user) }, true)
     for (const watch of this.#watchesOf(user)) watch._refuse(user, error)
-    this._fire("refused", error)
+    this._refuse(error)
   }
 
   /** One user fails a whole `sub`. Find the users that the refusal is about, and ask for the others. */
@@ -1224,7 +1215,7 @@ class Client extends Emitter {
     const wasConnected = isCurrent && this.connected
     let message = this.#closeHint.message ?? reason
     const reaction = this.#reactionTo(code, isCurrent)
-    if (reaction === "end") return this.#end(code, message)
+    if (reaction === "end") return this.#fail(code, message)
     socket.close()
     if (isCurrent) {
       this.#socket = null
@@ -1266,6 +1257,7 @@ class Client extends Emitter {
       if (this.welcome) return
       if (!socket._hasOpened || !message) message = noConnection(socket._gateway, socket._error ?? message)
     }
+    if (!wasConnected || reaction === "ask") this.#warnOfLink(reaction === "ask" ? code : "unavailable", message)
     this._fire("link", { state: "lost", reason: message, retryMs: wait })
   }
 
@@ -1357,7 +1349,18 @@ class Client extends Emitter {
     }
   }
 
+  #warnOfLink(code, message) {
+    if (!this._handles("link")) this.#warnings.note({ code, message })
+  }
+
+  /** End a session that the application did not mean to end. */
+  #fail(code, message) {
+    this.#warnOfLink(code, message)
+    this.#end(code, message)
+  }
+
   #leave(code, message) {
+    if (code === KICKED) this.#warnOfLink(code, message)
     this.#sayBye()
     this.#end(code, message)
   }
@@ -1483,7 +1486,7 @@ class Client extends Emitter {
     this.#closeHint = frame
     if (socket !== this.#attempt || !INVALID.includes(frame.code)) return
     // Every later hello would be invalid too, unless its pending intent was the cause.
-    if (!this.#hidingId) return this.#end(BAD, frame.message)
+    if (!this.#hidingId) return this.#fail(BAD, frame.message)
     this.#requests.answer(this.#hidingId, frame)
     this.#lost(socket)
   }

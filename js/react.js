@@ -16,6 +16,7 @@ import {
 } from "react"
 
 import { OTHER_USER, claimsOf } from "./lib/credentials.js"
+import { relay } from "./lib/emitter.js"
 import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
 import { SteadyMeta, sortedText } from "./lib/metas.js"
 import { roomTopic, userOf, wrongName } from "./lib/names.js"
@@ -143,7 +144,7 @@ class SharedRoom {
     this.#stops.clear()
     room.onSync(() => this.#update({ users: room.who() }))
     room.onView(() => this.#update())
-    room.onRefused((error) => this.#update({ error }))
+    room.onRefused(relay((error) => this.#update({ error })))
     room._shared._on("accepted")((action) => {
       if (this.error?.retrying && this.error.action === action) this.#update({ error: undefined })
     })
@@ -167,12 +168,13 @@ class SharedRoom {
   async #settle(answer) {
     const { error } = this
     try {
-      await Promise.all([answer, this.room.ready])
+      await Promise.all([answer, this.room._shared.ready])
       // While the client waits for a permit, only the gateway's acceptance ends the error.
       const isWaiting = error?.retrying && (error.action === "watch" || this.#meta)
       if (error && error === this.error && !isWaiting) this.#update({ error: undefined })
     } catch (refusal) {
       this.#update({ error: refusal })
+      this.#hub.client?._warn(refusal)
       if (isTemporary(refusal)) setTimeout(this.retry, resendMs(refusal.retryAfterMs))
     }
   }
@@ -200,7 +202,7 @@ class SharedWatch {
 
   constructor(hub) {
     this.#hub = hub
-    hub.client.onRefused((error) => this.#note(this.errors, userOf(error.target), error))
+    hub.client.onRefused(relay((error) => this.#note(this.errors, userOf(error.target), error)))
   }
 
   /** Ask again for the users that were refused. */
@@ -284,6 +286,7 @@ class SharedActivities {
       await this.#hub.client.activities.set(name, data)
       this.errors.delete(name)
     } catch (error) {
+      this.#hub.client?._warn(error)
       // A new error renders the component, whose data may differ in each render and fail again.
       if (!this.errors.has(name) || error.code !== this.errors.get(name).code) this.errors.set(name, error)
     }
@@ -380,11 +383,12 @@ class Hub {
     this.client = connect(this.#url, { ...this.#options, token: isFunction ? () => this.#options.token() : token })
     const isRenewed = () => !isFunction && this.#options.token !== token
     this.client.onIntent(() => this.notify(LINK))
-    this.client.onLink(({ state, code, reason }) => {
+    const onLink = ({ state, code, reason }) => {
       if (state !== "ended") this.#noteLink(state === "lost" && (reason || "the connection was lost"))
       else if (reason === OTHER_USER && isRenewed()) this.#connect()
       else this.#reset(new PresenceError({ code, message: reason }))
-    })
+    }
+    this.client.onLink(relay(onLink))
     // A new token may open what the last one did not.
     this.client._on("replaced")(() => [this.watch, ...this.rooms.values()].forEach((one) => one?.retry()))
     this.#reset()

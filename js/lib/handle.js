@@ -47,7 +47,8 @@ export class Handle {
   }
 
   get ready() {
-    const { ready } = this.#room
+    const { ready, synced } = this.#room
+    this.#room._isAwaited = !synced
     if (ready !== this.#ready[0]) {
       this.#ready = [ready, quietly(Promise.race([ready, this.#left.promise]).then(() => this))]
     }

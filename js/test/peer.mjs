@@ -60,7 +60,7 @@ export class Peer {
     }
     this.client = connect(urls, { token: "dev:alice", WebSocket: Socket, random: () => 0.5, ...options })
     this.links = []
-    this.client.onLink((event) => this.links.push(event))
+    this.stopLinks = this.client.onLink((event) => this.links.push(event))
   }
 
   get socket() {

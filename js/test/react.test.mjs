@@ -15,6 +15,9 @@ import { FakeGateway } from "../testing.js"
 import { Cluster, KEY, sign, signPermit } from "./cluster.mjs"
 import { told } from "./peer.mjs"
 
+/** The client's warning, which each test of a refusal causes. */
+const REFUSAL = /^presence-actors: /
+
 let cluster, sockets, said, complaints
 
 class Tapped extends WebSocket {
@@ -105,7 +108,7 @@ afterEach(async () => {
   await eventually(() => assert.ok(sockets.every(({ readyState }) => readyState === WebSocket.CLOSED)))
   const texts = complaints.flatMap((method) => method.mock.calls.map((call) => call.arguments.join(" ")))
   mock.restoreAll()
-  assert.deepEqual(texts, [])
+  assert.deepEqual(texts.filter((text) => !REFUSAL.test(text)), [])
 })
 
 after(() => cluster.stop())
@@ -120,6 +123,17 @@ test("a mount in Strict Mode is one join and no leave, and equal props send noth
   assert.deepEqual([sockets.length, sent()], [1, ["hello", "set", "sub"]])
   unmount()
   await sees("+alice", "-alice left")
+})
+
+test("a refused room gives one warning, since a hook cannot tell whether its error is shown", async () => {
+  const token = sign("alice", { rooms: { join: ["table-ann"] } })
+  const { rerender } = render(appWith({ token }, h(Members, { room: "table:ann", meta: { a: 1 } })))
+  await shows("table:ann", "forbidden")
+  rerender(appWith({ token }, h(Members, { room: "table:ann", meta: { a: 2 } })))
+  await lingered()
+  const warnings = takeWarnings()
+  assert.equal(warnings.length, 1)
+  assert.match(warnings[0], /^presence-actors: .*join.*table:ann.* \(forbidden\)$/)
 })
 
 test("an activity lasts as long as its component, and equal data send nothing", async () => {

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import datetime as dt
 import itertools
+import logging
 import random
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -108,6 +109,10 @@ from presence_actors.wire.validation import USER
 
 __all__ = ["PresenceClient", "connect"]
 
+_log: Final = logging.getLogger(__name__)
+
+#: The most warnings that one client logs.
+_WARNINGS_MAX: Final = 20
 #: How long `join` waits for the client's own entry to appear.
 _OWN_ENTRY_S: Final = 0.5
 
@@ -237,6 +242,8 @@ class PresenceClient:
         self._intent_streams: weakref.WeakSet[EventStream[OwnIntent]] = weakref.WeakSet()
         self._error: Exception | None = None
         self._is_closing = False
+        #: The codes and rooms of which the log has warned.
+        self._warned: set[tuple[str, str]] = set()
 
     # --- lifecycle ------------------------------------------------------------------------------
 
@@ -645,6 +652,7 @@ class PresenceClient:
                 stream.put(
                     Refused(USER + user, error.code.value, error.message, Action.WATCH.value)
                 )
+            self._warn(USER + user, error.code.value, error.message)
             self._drop_user(watch, user, error.code.value)
 
     def _drop_user(self, watch: Watch, user: str, reason: str) -> None:
@@ -815,6 +823,8 @@ class PresenceClient:
 
     def _on_refused(self, refused: Refused) -> None:
         room = self._rooms.get(refused.topic)
+        if room is None or not _is_read(room):
+            self._warn(refused.topic, refused.code, refused.message)
         if room is not None:
             room.stream.put(refused)
             # A client that may no longer join a room, or talk in it, may still watch it.
@@ -827,6 +837,16 @@ class PresenceClient:
             for watch in list(self._watches_of.get(user, ())):
                 self._drop_user(watch, user, refused.code)
 
+    def _warn(self, topic: str, code: str, message: str) -> None:
+        """Log a refusal unless `events` has it, once for each code and room.
+
+        All users count as one, since a list may have thousands.
+        """
+        cause = (code, USER if topic.startswith(USER) else topic)
+        if not (self._streams or cause in self._warned or len(self._warned) >= _WARNINGS_MAX):
+            self._warned.add(cause)
+            _log.warning("RefusalUnhandled code=%s reason=%r", code, message)
+
     def _on_ended(self, code: int, reason: str) -> None:
         if self._is_closing:
             return
@@ -834,6 +854,9 @@ class PresenceClient:
         error: PresenceError
         if view.session is not None:
             error = SessionLost(session=view.session, reason=reason)
+            held: list[Room | Watch] = [*self._rooms.values(), *self._watches]
+            if not (self._connector.logout or any(map(_is_read, held))):
+                self._warn("", str(code), reason)
         elif code == _UNAUTHORIZED:
             error = self._connector.logout or _token_refused(view.url, reason)
         else:
@@ -863,6 +886,11 @@ class PresenceClient:
             room.stream.close(self._error)
         for watch in self._watches:
             watch.stream.close(self._error)
+
+
+def _is_read(held: Room | Watch) -> bool:
+    """Return whether the application has ever asked a room or watch for an event."""
+    return held.stream._was_read  # noqa: SLF001  # a public member would be released
 
 
 def _names_of(users: Iterable[str]) -> list[str]:

@@ -58,6 +58,7 @@ _LONG_ID: Final = "-" * 20
 
 _REFUSED_TOKEN: Final = (ErrorCode.UNAUTHORIZED, ErrorCode.TOKEN_EXPIRED)
 
+_ABORTED: Final = "the connection was aborted"
 _NO_UPGRADE: Final = "check the path, and that any proxy passes WebSockets"
 #: What a failed handshake most likely means.
 _CAUSES: Final = {
@@ -145,7 +146,7 @@ class _Connection:
         reasons = []
         for address in addresses:
             if http.closed:
-                return "the connection was aborted"
+                return _ABORTED
             # If this address never answers, the next attempt begins with the other.
             self._addresses[:] = [*(one for one in addresses if one != address), address]
             socket = await self._upgrade(http, address)
@@ -175,6 +176,11 @@ class _Connection:
             return f"{address}: {error.os_error.strerror or error}"
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             return str(error) or type(error).__name__
+        except AssertionError:
+            # aiohttp fails like this if its session closes just as the answer has arrived.
+            if not http.closed:
+                raise
+            return _ABORTED
         if socket.protocol != self.subprotocol:
             await socket.close()
             return f"{address} does not support {self.subprotocol}: is it a presence gateway?"

@@ -324,6 +324,7 @@ class EventStream(Generic[E]):
         self._reader: asyncio.Future[None] | None = None
         self._is_closed = False
         self._error: Exception | None = None
+        self._was_read = False
 
     def put(self, event: E) -> None:
         """Queue an event for the reader. Never blocks."""
@@ -358,6 +359,7 @@ class EventStream(Generic[E]):
             StopAsyncIteration: The stream is closed and empty.
             UsageError: The reader fell behind.
         """
+        self._was_read = True
         if self._lost:
             lost, self._lost = self._lost, 0
             raise UsageError(

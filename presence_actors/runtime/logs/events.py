@@ -53,6 +53,8 @@ MEANINGS: Final = {
     "ClientRefused": "Clients were refused, mostly with an error of the protocol. The codes "
     "`forbidden_origin` and `forbidden_host` refuse a page, and `too_slow`, `no_hello` and "
     "`bad_websocket` close a connection. A code that correct clients get too has the level info.",
+    "RefusalUnhandled": "In your own program: a Python client was refused, and nothing reads the "
+    "event.",
     "LimitReached": "A user or an address has reached a limit of abuse.",
     "AcceptPaused": "A gateway lacks descriptors or memory for new connections.",
     "PoolPortFailed": "A ready gateway cannot listen on the pool's port, and keeps trying.",

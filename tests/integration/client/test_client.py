@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gc
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
@@ -21,6 +22,7 @@ from presence_actors import (
     Knobs,
     Leave,
     PresenceClient,
+    Refused,
     SessionLost,
     Status,
     Unavailable,
@@ -30,8 +32,10 @@ from presence_actors import (
     connect,
 )
 from presence_actors.client.events import EVENTS_MAX, EventStream
+from presence_actors.core.grants import Action
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import ErrorCode, Hello, Patch, Set, Sub, Unset
+from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Patch, Set, Sub, Unset
+from presence_actors.wire.native import SUBPROTOCOL
 from tests.unit.core.session.test_machine import ConstantRng
 
 pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("play")]
@@ -392,3 +396,68 @@ async def test_a_refused_handshake_is_reported_with_its_likely_cause() -> None:
     async with test_utils.TestServer(web.Application()) as other:
         with pytest.raises(Unavailable, match=r"HTTP 404 .*any proxy passes WebSockets"):
             await connect(str(other.make_url("/")), "dev:alice", timeout_s=0.5).open()
+
+
+@pytest.mark.parametrize("end", ["abandon", "drop"])
+async def test_an_abort_at_any_step_of_the_handshake_leaves_no_failed_task(end: str) -> None:
+    """Ctrl-C ends a client at any moment, and asyncio would print such a task's traceback."""
+    failures: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
+    answered = asyncio.Event()
+
+    async def upgrade(request: web.Request) -> web.WebSocketResponse:
+        response = web.WebSocketResponse(protocols=[SUBPROTOCOL])
+        await response.prepare(request)
+        answered.set()
+        await response.receive()
+        return response
+
+    application = web.Application()
+    application.router.add_get("/ws", upgrade)
+    async with test_utils.TestServer(application) as server:
+        for turns in range(6):
+            answered.clear()
+            client = connect(f"ws://127.0.0.1:{server.port}", "dev:alice")
+            opening = asyncio.create_task(client.open())
+            await answered.wait()
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await getattr(client, end)()
+            await asyncio.wait([opening], timeout=0.005)
+            opening.cancel()
+            await asyncio.gather(opening, return_exceptions=True)
+    gc.collect()
+    assert failures == []
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_a_refusal_that_nothing_reads_is_logged_once(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, *, is_read: bool
+) -> None:
+    async with cluster(1) as gateways, client_of(gateways) as alice:
+        events = alice.events() if is_read else None
+        for _ in range(2):
+            await alice.join("table")
+            gateways[0].connections[0].send(
+                Err(
+                    code=ErrorCode.FORBIDDEN,
+                    message="alice may not join table",
+                    topic="room:table",
+                    action=Action.JOIN,
+                )
+            )
+            await alice.set_status("online")
+        if events is not None:
+            assert (await next_of(events, Refused)).action == "join"
+    warning = "RefusalUnhandled code=forbidden reason='alice may not join table'"
+    assert caplog.messages == ([] if is_read else [warning])
+
+
+async def test_an_end_that_nothing_reads_is_logged(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with cluster(1) as gateways, client_of(gateways) as alice:
+        await gateways[0].close_all(4403, "kicked")
+        with pytest.raises(SessionLost):
+            await alice.set_status("away")
+    assert caplog.messages == ["RefusalUnhandled code=4403 reason='kicked'"]
