@@ -34,6 +34,12 @@ export class LoggedOut extends Error {
 }
 
 /**
+ * Return whether a frame was wrong in itself.
+ * @param {Refusal} refusal
+ */
+export const isInvalid = ({ code }) => code === "bad_frame" || code === "too_long" || code === "too_big"
+
+/**
  * Return whether the same request may succeed later.
  * @param {Refusal} refusal
  */

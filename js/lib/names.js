@@ -33,3 +33,24 @@ export const userTopic = (user) => `user:${user}`
  * @param {string} [topic]
  */
 export const userOf = (topic) => (topic?.startsWith("user:") ? topic.slice("user:".length) : undefined)
+
+/**
+ * Extend a collection to find a user by any Unicode-equivalent spelling of the name.
+ * @param {any} Kind
+ * @returns {any}
+ */
+const byName = (Kind) =>
+  class extends Kind {
+    /** @param {string} name */
+    has(name) {
+      return super.has(name?.normalize?.())
+    }
+    /** @param {string} name */
+    get(name) {
+      return super.get(name?.normalize?.())
+    }
+  }
+/** @type {SetConstructor} */
+export const Names = byName(Set)
+/** @type {MapConstructor} */
+export const ByName = byName(Map)

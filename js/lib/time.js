@@ -1,5 +1,7 @@
 // The clock, and the waits between attempts.
 
+/** @typedef {ReturnType<typeof setTimeout> | undefined} Timer */
+
 export const RETRY_MS_MAX = 60_000
 const RESEND_MS_MIN = 1_000
 

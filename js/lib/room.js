@@ -1,0 +1,330 @@
+// A room's local state. It outlives connections: after a reconnect, only the net difference fires events.
+
+import { Emitter } from "./emitter.js"
+import { PresenceError } from "./errors.js"
+import { Messages, Typing } from "./messages.js"
+import { ByName } from "./names.js"
+import { isSame } from "./values.js"
+
+/** @typedef {import("../presence.js").Entry} Entry */
+/** @typedef {import("../presence.js").View} View */
+
+/**
+ * @typedef {object} Diff
+ * @property {Entry[]} [joins]
+ * @property {Entry[]} [updates]
+ * @property {{ ref: string, reason?: string }[]} [leaves]
+ * @property {boolean} [resumed]
+ * @property {string} [cursor]
+ * @property {string} [check]
+ * @property {string[]} [confirmed]
+ */
+
+/** @type {View} */
+const COMPLETE = { quality: "complete" }
+
+/** What all handles of one room share. */
+export class Room extends Emitter {
+  #client
+  /** @type {import("../presence.js").Count | undefined} The last count from the gateway, while it sends counts instead of entries. */
+  #counted
+  /** @type {import("../presence.js").Count | undefined} */
+  #publishedCount
+  #wasSynced = false
+  #viewReceived = false
+  /** @type {Entry[][] | undefined} */
+  #parts
+  /** @type {View} */
+  #view = COMPLETE
+  /** @type {View | undefined} Overrides `#view` while no gateway confirms the local state. */
+  #staleView
+  /** @type {Partial<View>} The view that the handlers got last. The first is always told, whatever it is. */
+  #publishedView = {}
+  /** The refs of the entries for which only an earlier gateway has vouched. */
+  #unconfirmed = new Set()
+  /** @type {Map<string, Entry>} */
+  entries = new Map()
+  /** The handles that have handlers, and the one that was returned last. */
+  _listening = new Set()
+  /** @type {import("./handle.js").Handle | undefined} */
+  _latest
+  /** Whether the application has taken a `ready` that is still to tell it of a refusal. */
+  _isAwaited = false
+  /** @type {true | undefined} Whether only the count is watched. */
+  _countsOnly
+
+  /**
+   * @param {any} client
+   * @param {string} topic
+   */
+  constructor(client, topic) {
+    super()
+    this.#client = client
+    this.topic = topic
+    this._messages = new Messages(client, topic)
+    this.typing = new Typing(client, this._messages)
+  }
+
+  onJoin = this._on("join")
+  onUpdate = this._on("update")
+  onLeave = this._on("leave")
+  onSync = this._on("sync")
+  onView = this._on("view")
+  onCount = this._on("count")
+  onRefused = this._on("refused")
+  /**
+   * @param {string} event
+   * @param {(message: unknown) => void} handler
+   */
+  onMessage = (event, handler) => this._messages.listenUntil(this._messages._on(event)(handler))
+
+  get meta() {
+    return this.#client._meta(this.topic)
+  }
+
+  /** @returns {View} */
+  get view() {
+    const view = this.#staleView ?? (this.#wasSynced || this.#counted || this.#viewReceived ? this.#view : { quality: "starting" })
+    if (!this.#unconfirmed.size) return view
+    // The room stays as it was until the snapshot or the checksum that follows a complete view.
+    const { quality } = view.quality === "complete" ? /** @type {View} */ (this.#publishedView) : view
+    return { ...view, quality, unreachable: [...new Set([...this.#unconfirmed, ...(view.unreachable ?? [])])].sort() }
+  }
+
+  get count() {
+    if (this.#counted || !this.#wasSynced) return this.#counted
+    const users = new Set([...this.entries.values()].map(({ key }) => key))
+    return { users: users.size, devices: this.entries.size }
+  }
+
+  who() {
+    const users = new ByName()
+    const entries = [...this.entries.values()].sort((a, b) => a.since - b.since)
+    for (const entry of entries) users.set(entry.key, [...(users.get(entry.key) ?? []), entry])
+    return users
+  }
+
+  set(meta = {}) {
+    return this.#client._request({ type: "set", topic: this.topic, meta, since: this.#client._now })
+  }
+
+  /** @param {object} meta */
+  patch(meta) {
+    return this.#client._request({ type: "patch", topic: this.topic, meta })
+  }
+
+  unset() {
+    return this.#client._request({ type: "unset", topic: this.topic })
+  }
+
+  /**
+   * @param {string} event
+   * @param {unknown} payload
+   * @param {import("../presence.js").SendOptions} [options]
+   */
+  send(event, payload, options) {
+    return this._messages.send(event, payload, options)
+  }
+
+  /**
+   * Leave for one handle, whose `ready` is to fail.
+   * @param {(error: Error) => void} fail
+   */
+  async _leave(fail) {
+    const error = new PresenceError({ code: "left", message: "left" })
+    fail(error)
+    this.#client._forget(this.topic, error)
+    if (this.meta) await this.unset()
+  }
+
+  /**
+   * Subscribe to a range of users from scratch, without the cursor of the previous range.
+   * @param {import("../presence.js").KeyRange} [keys]
+   */
+  _resubscribe(keys) {
+    const before = this._resolve
+    this.ready = new Promise((resolve, reject) => {
+      this._resolve = resolve
+      this._reject = reject
+    })
+    this.ready.catch(() => {})
+    // The previous `ready` promise, if still pending, follows the new one.
+    before?.(this.ready)
+    this._unsync()
+    this.cursor = undefined
+    this.keys = keys
+    this.#client._sub(this)
+  }
+
+  /**
+   * End the room's messages, because this client no longer observes it.
+   * @param {Error} error
+   */
+  _close(error) {
+    this._reject?.(error)
+    this._messages.close()
+    for (const user of this.typing.users) this.typing._note(user, false)
+  }
+
+  /** Empty the room, because this client may no longer watch it. */
+  _clear() {
+    this._unsync()
+    this.#counted = undefined
+    this.#change([...this.entries.values()], [])
+    this._publishView()
+  }
+
+  /** Empty the room until a permit opens it again. It must not look complete meanwhile. */
+  _suspend() {
+    this.cursor = this.#staleView = undefined
+    this.#wasSynced = false
+    this._clear()
+  }
+
+  _unsync() {
+    this.synced = this.#viewReceived = false
+  }
+
+  /**
+   * Collect a part of a snapshot. Return true if an earlier part is missing.
+   * @param {{ state: Entry[], part?: number, last?: boolean, cursor?: string }} frame
+   */
+  _snap({ state, part = 0, last = true, cursor }) {
+    if (!part) this.#parts = []
+    if (part !== this.#parts?.length) return true
+    this.#parts.push(state)
+    if (!last) return
+    const whole = new Map(this.#parts.flat().map((entry) => [entry.ref, entry]))
+    const gone = [...this.entries.values()].filter((entry) => !whole.has(entry.ref))
+    this.cursor = cursor
+    this.#change(gone, whole.values(), true)
+  }
+
+  /**
+   * Apply a diff. Request a snapshot if the checksum does not match.
+   * @param {Diff} frame
+   */
+  _diff({ joins = [], updates = [], leaves = [], resumed, cursor, check, confirmed }) {
+    // Until the room is synced, an ordinary diff has no base.
+    if (!this.synced && !resumed) return
+    this.cursor = cursor ?? this.cursor
+    const changesView = confirmed || this.#unconfirmed.size
+    if (confirmed) this.#confirmOnly(confirmed)
+    // In a silence, `confirmed` follows.
+    if (resumed && cursor && !(this.#viewReceived && this.#view.silent?.length)) this.#unconfirmed.clear()
+    this.#change(leaves, [...joins, ...updates], resumed)
+    if (check) {
+      const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
+      if (sum.toString(16) !== check) this._resubscribe(this.keys)
+      else this.#unconfirmed.clear()
+    }
+    if (changesView) this._publishView()
+  }
+
+  /** @param {string[]} refs */
+  #confirmOnly(refs) {
+    this.#unconfirmed = new Set(this.entries.keys())
+    for (const ref of refs) this.#unconfirmed.delete(ref)
+  }
+
+  /**
+   * Apply a count. A slow reader gets counts too, but of the whole room instead of its range.
+   * @param {import("../presence.js").Count} frame
+   */
+  _count({ users, devices }) {
+    if (this.keys) return
+    this.#counted = { users, devices }
+    if (this._countsOnly) this.#noteSynced()
+    else if (!this.#staleView) this._publishView()
+    this.#publishCount()
+  }
+
+  #publishCount() {
+    // Counting visits every entry, so do it only for a handler.
+    const before = this.#publishedCount
+    const count = (this.#publishedCount = this._handles("count") ? this.count : undefined)
+    if (count && !isSame(before, count)) this._fire("count", count)
+  }
+
+  /** @param {import("../presence.js").MessageEvent<any>} frame */
+  _message({ event, payload, user, ref }) {
+    const isTyping = event === "typing" && typeof payload?.typing === "boolean"
+    if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing)
+    this._messages._fire(event, { event, payload, user, ...(ref && { ref }) })
+  }
+
+  /** @param {View} view */
+  _view(view) {
+    this.#viewReceived = true
+    this.#view = view
+    if (view.quality === "starting" && !this.synced) this.#confirmOnly([])
+    this._clearStale()
+  }
+
+  /**
+   * Mark the state as stale. Fires no event, so that a short interruption goes unnoticed.
+   * @param {string} silent
+   * @param {number} as_of
+   */
+  _markStale(silent, as_of) {
+    const { unreachable } = this.view
+    this.#staleView ??= { quality: "partial", silent: [silent], as_of, unreachable }
+  }
+
+  _clearStale() {
+    this.#staleView = undefined
+    this._publishView()
+  }
+
+  _publishView() {
+    const before = this.#publishedView
+    this.#publishedView = this.view
+    if (!isSame(before, this.view)) this._fire("view", this.view)
+  }
+
+  /**
+   * Apply a whole frame before firing its events, so that handlers see the final state.
+   * @param {{ ref: string, reason?: string }[]} leaves
+   * @param {Iterable<Entry>} entries
+   * @param {boolean} [isWhole]
+   */
+  #change(leaves, entries, isWhole) {
+    /** @type {[string, any][]} */
+    const events = []
+    for (const { ref, reason = "" } of leaves) {
+      const entry = this.entries.get(ref)
+      this.#unconfirmed.delete(ref)
+      if (entry && this.entries.delete(ref)) events.push(["leave", { user: entry.key, entry, reason }])
+    }
+    for (const entry of entries) {
+      const previous = this.entries.get(entry.ref)
+      this.entries.set(entry.ref, entry)
+      this.#unconfirmed.delete(entry.ref)
+      if (!previous) events.push(["join", { user: entry.key, entry }])
+      else if (!isSame(previous, entry)) {
+        events.push(["update", { user: entry.key, entry, previous }])
+      }
+    }
+    if (events.length || (isWhole && !this.#wasSynced)) events.push(["sync", this])
+    if (isWhole) {
+      this.#wasSynced = true
+      this.#counted = undefined
+      this.#noteSynced()
+    }
+    for (const [kind, { user }] of events) {
+      const isTypist = kind === "leave" && this.typing.users.includes(user)
+      if (isTypist && !this.who().has(user)) this.typing._note(user, false)
+    }
+    for (const event of events) this._fire(...event)
+    if (events.length || isWhole) this.#publishCount()
+  }
+
+  #noteSynced() {
+    this.synced = true
+    this._isAwaited = false
+    this._resolve?.(this)
+    // A gateway with a partial view would have sent that view first.
+    if (this.#viewReceived) this._clearStale()
+    else this._view(COMPLETE)
+  }
+}

@@ -1,0 +1,45 @@
+// Merges and compares the JSON values of frames.
+
+/**
+ * Return whether the value serialises as a JSON object.
+ * @param {unknown} value
+ */
+const isObject = (value) => JSON.stringify(value)?.[0] === "{"
+
+/**
+ * Apply a JSON merge patch (RFC 7396).
+ * @param {any} target
+ * @param {object} patch
+ * @returns {object}
+ */
+const merged = (target, patch) => {
+  const fields = new Map(isObject(target) ? Object.entries(target) : [])
+  for (const [key, value] of Object.entries(patch)) {
+    if (value === null) fields.delete(key)
+    else fields.set(key, isObject(value) ? merged(fields.get(key), value) : value)
+  }
+  return Object.fromEntries(fields)
+}
+
+/**
+ * Return a room's meta after a `set`, `patch` or `unset`.
+ * @param {object | undefined} meta
+ * @param {{ type: string, meta: object }} frame
+ */
+export const metaAfter = (meta, { type, meta: given }) => {
+  if (type === "set") return given
+  return type === "patch" ? merged(meta, given) : undefined
+}
+
+/**
+ * Serialise the fields that count as a change. The two times advance, and `reason` may be unknown.
+ * @param {any} value
+ */
+const visibleFields = ({ type, scope, as_of, reason, profile_at, ...rest } = {}) => JSON.stringify(rest)
+
+/**
+ * All gateways send an entry's fields in the same order, and a meta's in the order of its author.
+ * @param {object | undefined} one
+ * @param {object | undefined} other
+ */
+export const isSame = (one, other) => visibleFields(one) === visibleFields(other)
