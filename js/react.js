@@ -167,8 +167,11 @@ class SharedRoom {
   /** Show the outcome of a request. An error stays until a retry has succeeded. */
   async #settle(answer) {
     const { error } = this
+    const { ready } = this.room._shared
     try {
-      await Promise.all([answer, this.room._shared.ready])
+      // If joining and watching are both refused, the first names the mistake better.
+      await answer
+      await ready
       // While the client waits for a permit, only the gateway's acceptance ends the error.
       const isWaiting = error?.retrying && (error.action === "watch" || this.#meta)
       if (error && error === this.error && !isWaiting) this.#update({ error: undefined })
