@@ -53,6 +53,8 @@ class Client extends Emitter {
   _watches = new Set()
   #stopFollowing
   #warnings = new Warnings()
+  /** The room of the last answer to a `set`, if that was a refusal. */
+  #refusedJoin
   #requests = new Requests({
     isOpen: () => this._connection.isOpen,
     write: (text, { type, topic }) => {
@@ -325,9 +327,10 @@ class Client extends Emitter {
   /** Warn of a refusal unless the application takes them all. The end of a room or session is none. */
   _warn(error) {
     const isEnd = typeof error.code === "number" || error.code === "left"
-    // The permission to join includes watching. So the join is refused next, and names the mistake better.
-    const isJoining = error.action === "watch" && this.#requests.flights.some(({ frame }) => frame.topic === error.target && frame.type === "set")
-    if (!isEnd && !isJoining && !this._handles("refused")) this.#warnings.note(error)
+    // The permission to join includes watching. So a join is refused too, and names the mistake better.
+    const isJoined = ({ frame }) => frame.type === "set" && frame.topic === error.target
+    const isImplied = error.action === "watch" && (error.target === this.#refusedJoin || this.#requests.flights.some(isJoined))
+    if (!isEnd && !isImplied && !this._handles("refused")) this.#warnings.note(error)
   }
 
   #watched() {
@@ -579,6 +582,7 @@ class Client extends Emitter {
   }
 
   #answered({ frame, waiting, instead }, answer) {
+    if (frame.type === "set") this.#refusedJoin = answer.target
     // A refused `unset` counts as success, since the session is not in the room.
     if (answer.type === "ok" || frame.type === "unset") {
       for (const done of waiting) done()

@@ -49,6 +49,16 @@ test("a refused room gives one warning with the gateway's words, however often i
   assert.deepEqual(warnings(), ["presence-actors: alice may not join room:table (forbidden)"])
 })
 
+test("the join is named also if both answers arrive together", async () => {
+  const peer = careless()
+  peer.client.join("table")
+  await peer.open()
+  await peer.tell(WELCOME)
+  const answers = peer.said().map(({ id, type }) => ({ id, action: type === "set" ? "join" : "watch" }))
+  await peer.tell(...answers.map((one) => ({ type: "err", code: "forbidden", target: "room:table", message: one.action, ...one })))
+  assert.deepEqual(warnings(), ["presence-actors: join (forbidden)"])
+})
+
 test("a refusal that reaches the application gives no warning", async () => {
   const peer = await welcomed()
   peer.client.join("heard").onRefused(() => {})
