@@ -356,6 +356,12 @@ export interface Client {
    * rich-text editor, or in React Native from the root view's `onTouchStart`.
    */
   noteActivity(): void
+  /**
+   * Report that the network is back or has changed, as React Native's NetInfo tells. The client then
+   * dials at once, or checks its socket and is uncertain until the answer. It still keeps a pause
+   * that a gateway has asked for. A page, and an app with `appState` that is opened, wake by themselves.
+   */
+  wake(): void
   /** Replace the user's whole intent. Any other `status`, or none, ends `invisible`. */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"

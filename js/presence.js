@@ -115,10 +115,15 @@ class Client extends Emitter {
       onRefused: (error) => this._refuse(error),
       noteUse: (report) => this.#noteUse(report),
       leave: (status) => connection.enterBackground(status),
-      dial: () => connection.dial(),
+      wake: () => {
+        connection.wake()
+        this._permits.wake()
+      },
     })
     connection.dial()
-    if (globalThis.document && lifecycle !== false) this.#stopFollowing = followPage(connection, roomLingerMs)
+    if (globalThis.document && lifecycle !== false) {
+      this.#stopFollowing = followPage(connection, this.#device.wake, roomLingerMs)
+    }
   }
 
   onLink = this._on("link")
@@ -199,6 +204,10 @@ class Client extends Emitter {
 
   noteActivity() {
     this.#device.note()
+  }
+
+  wake() {
+    if (!this.ended) this.#device.wake()
   }
 
   setIntent(intent) {
@@ -459,7 +468,7 @@ class Client extends Emitter {
   #clearStale() {
     this.#staleSince = undefined
     for (const watch of this._watches) watch._mark()
-    for (const room of this.#observed.values()) room._clearStale()
+    for (const room of this.#observed.values()) room._recover()
     this.#publishStale()
   }
 

@@ -72,7 +72,7 @@ export class FakeGateway {
       answer(...topics.flatMap((topic) => this.#rooms.get(topic) ?? roomFrames(topic, {}, [])))
     } else if (type === "intent") this.setIntent(frame)
     else if (type === "amend") this.setIntent({ ...this.#own, ...frame })
-    else if (type === "ping") answer({ type: "pong" })
+    else if (type === "ping") answer({ type: "pong", t: frame.t })
   }
 
   /** A client ignores the rooms and users that it does not watch, so all clients get all frames. */

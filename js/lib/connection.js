@@ -40,6 +40,8 @@ import { now } from "./time.js"
 
 const SUBPROTOCOL = "presence.v1.json"
 const ANSWER_MS = 5_000
+/** How long a socket from before a wake-up has to show that it works. */
+const PROBE_MS = 1_000
 /** The grace period that a page assumes if it is left before its first welcome. */
 const GRACE_MS = 15_000
 const OF_A_TOKEN = ["unauthorized", "token_expired", "unavailable", "rate_limited"]
@@ -95,6 +97,14 @@ export class Connection {
   #welcomedAt = 0
   /** When the last frame arrived. */
   #receivedAt = 0
+  /** When the gateway last answered a ping or a hello, as a time of day. */
+  #answeredAt = 0
+  /** @type {number | undefined} The `t` of the ping that a wake-up has sent, until its answer. */
+  #probe
+  /** When the attempt last made a step. */
+  #steppedAt = 0
+  /** The end of the pause that a gateway has asked for. No wake-up shortens it. */
+  #pausedUntil = 0
   /** @type {import("./gateways.js").Hint} The last `err` or `goaway` that the gateway sent before closing. */
   #closeHint = {}
   /** @type {Phase} */
@@ -181,9 +191,40 @@ export class Connection {
     if (this.welcome) this.#owner.publishStale()
   }
 
-  /** Dial now if there is no socket. */
+  /** End every wait, because the app or its network is back. Any socket may have died meanwhile. */
   wake() {
-    if (!this.#socket && !this.#attempt) this.#dialIn(0)
+    if (this.phase === "ended") return
+    if (this.phase === "standing") return this.#sendProbe()
+    this.#gateways.startOver()
+    if (this.#attempt) this.#setTimer(this.#steppedAt + PROBE_MS - now(), () => this.#replaceAttempt())
+    else this.#dialSoonest()
+    if (this.welcome) this.#owner.publishStale()
+  }
+
+  /** Only the answer to this ping counts: other frames may have waited in a socket that is dead by now. */
+  #sendProbe() {
+    if (this.#probe !== undefined) return
+    this.#owner.send({ type: "ping", t: (this.#probe = now()) })
+    this.#setTimer(PROBE_MS, () => {
+      this.#dialSoonest()
+      this.#reportSilence(0)
+    })
+    this.#markStale()
+    // A page whose heartbeats went on was only behind another tab, and its lists must not blink.
+    const hasSlept = Date.now() - this.#answeredAt > this.welcome.heartbeat_ms + 2 * this.#answerMs
+    if (hasSlept || !globalThis.document) this.#owner.publishStale()
+  }
+
+  #replaceAttempt() {
+    this.#sayByeIfNew()
+    this.#dropAttempt()
+    this.#gateways.advance()
+    this.#dialSoonest()
+  }
+
+  #dialSoonest() {
+    if (now() < this.#pausedUntil) this.#dialIn(this.#pausedUntil - now())
+    else this.dial()
   }
 
   get #graceMs() {
@@ -220,7 +261,7 @@ export class Connection {
    */
   #setTimer(ms, run) {
     clearTimeout(this.#timer)
-    this.#timer = setTimeout(run, ms)
+    this.#timer = setTimeout(run, Math.max(0, ms))
   }
 
   dial() {
@@ -232,10 +273,14 @@ export class Connection {
 
   #awaitGateway() {
     this.#setTimer(this.#gateways.greetingMs, () => {
-      // A slow gateway may yet open a session for a first hello, which nobody could resume.
-      if (!this.#session) this.#sayLast({ type: "bye" })
+      this.#sayByeIfNew()
       if (this.#attempt) this.#lost(this.#attempt, "no welcome")
     })
+  }
+
+  /** A slow gateway may yet open a session for a first hello, which nobody could resume. */
+  #sayByeIfNew() {
+    if (!this.#session) this.#sayLast({ type: "bye" })
   }
 
   /**
@@ -250,6 +295,7 @@ export class Connection {
     /** @type {Socket} */
     const socket = (this.#attempt = new this.#WebSocket(address, SUBPROTOCOL))
     this.phase = "connecting"
+    this.#steppedAt = now()
     socket._gateway = url
     socket.onopen = () => {
       if (socket !== this.#attempt) return
@@ -279,6 +325,7 @@ export class Connection {
       const session = this.#session
       socket.send(textOf({ type: "hello", token, session, resume: session && ++this.#resume, ...this.#owner.hello() }))
       this.phase = "greeting"
+      this.#steppedAt = now()
       this.tokens.noteHello(token)
       this.#awaitGateway()
     } catch (error) {
@@ -357,6 +404,7 @@ export class Connection {
     const hint = code === DRAINED ? { jitter_ms: JITTER_MS, ...this.#closeHint } : this.#closeHint
     this.#closeHint = {}
     const wait = reaction === "ask" ? this.tokens.noteRefusal(hint.code === "token_expired") : this.#gateways.waitMs(hint)
+    if (reaction === "ask") this.#pausedUntil = now() + wait
     if (hint.retry_after_ms) this.#gateways.noteAlive()
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
     if (wasStanding) this.#gateways.advance(hint.gateways)
@@ -384,9 +432,14 @@ export class Connection {
     const wait = this.#answerMs * (1 + this.#random())
     this.#gateways.advance()
     this.#dialIn(wait)
+    this.#reportSilence(wait)
+  }
+
+  /** @param {number} retryMs */
+  #reportSilence(retryMs) {
     this.#markStale()
     this.#owner.publishStale()
-    this.#owner.onLink({ state: "lost", reason: "no answer", retryMs: wait })
+    this.#owner.onLink({ state: "lost", reason: "no answer", retryMs })
   }
 
   /**
@@ -462,6 +515,9 @@ export class Connection {
 
   #stand() {
     this.phase = "standing"
+    this.#probe = undefined
+    this.#answeredAt = Date.now()
+    this.#pausedUntil = 0
     this.#gateways.startOver()
     this.tokens.noteConnected()
     this.#beat()
@@ -495,20 +551,30 @@ export class Connection {
     }
     if (frame.type === "welcome") this.#onWelcome(frame, socket)
     else if (frame.type === "err" && !frame.id && !frame.target) this.#onError(frame, socket)
-    else if (frame.type === "pong") {
-      // Background pages run chained timers only once a minute, which is too late for a lease.
-      // If this timer is late too, the gateway prompts for the ping: frames are not throttled.
-      if (frame.prompt) this.#ping()
-      this.#beat()
-    } else if (frame.type === "goaway") {
+    else if (frame.type === "pong") this.#onPong(frame)
+    else if (frame.type === "goaway") {
+      this.#pausedUntil = now() + (frame.retry_in_ms ?? 0)
       this.#closeHint = { jitter_ms: 0, ...frame }
       this.#gateways.add(frame.gateways)
     } else if (this.#owner.onFrame(frame)) this.#lost(socket, "part missing")
   }
 
+  /** @param {{ t?: number, prompt?: boolean }} pong */
+  #onPong({ t, prompt }) {
+    if (prompt) this.#ping()
+    else this.#answeredAt = Date.now()
+    const probe = this.#probe
+    if (probe !== undefined && t !== probe) return
+    this.#probe = undefined
+    // Background pages run chained timers only once a minute, which is too late for a lease.
+    // If this timer is late too, the gateway prompts for the ping: frames are not throttled.
+    this.#beat()
+    if (probe !== undefined) this.#owner.clearStale()
+  }
+
   /**
    * Handle an error that is about no request and no topic.
-   * @param {{ code: string, message: string }} frame
+   * @param {{ code: string, message: string, retry_after_ms?: number }} frame
    * @param {Socket} socket
    */
   #onError(frame, socket) {
@@ -516,6 +582,7 @@ export class Connection {
     if (frame.code === "forbidden" && socket === this.#socket) return this.#leaveOtherUser()
     if (OF_A_TOKEN.includes(frame.code) && socket === this.#socket) this.tokens.noteRefusedRenewal(frame)
     this.#closeHint = frame
+    this.#pausedUntil = now() + (frame.retry_after_ms ?? 0)
     if (socket !== this.#attempt || !isInvalid(frame)) return
     // Every later hello would be invalid too, unless a pending request was the cause.
     if (this.#owner.dropInvalid(frame)) this.#lost(socket)

@@ -455,6 +455,12 @@ export class Permits {
     clearTimeout(this.#timer)
   }
 
+  /** End the backoff of the functions that have failed, perhaps for lack of a network. */
+  wake() {
+    for (const permit of this.#bySource.values()) if (permit.failures) permit.dueAt = now()
+    this.#advanceIn(0)
+  }
+
   /** Fetch and show the permit of each function that is in use, and settle with the outcome. */
   async refresh() {
     this.#prune()

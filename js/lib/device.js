@@ -1,18 +1,30 @@
 // Derives the device's status from the one that the application chose, and from its visibility.
+// Also paces its wake-ups, since each may cost a gateway a request or a connection.
+
+import { now } from "./time.js"
 
 /** @typedef {"online" | "away" | "dnd"} DeviceStatus */
 
 const INPUT_EVENTS = ["pointerdown", "pointermove", "keydown", "wheel"]
 /** How long a page is hidden before its device is `away`. */
 const HIDDEN_MS = 60_000
+/** After so many wake-ups in a row, each waits for its turn. */
+const WAKES_AT_ONCE = 10
+const WAKE_MS = 2_000
 
 export class Device {
   #client
   #chosen
   #leaves
   #isHidden = false
-  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  /** Whether the device is shown again, which counts from the next wake-up. */
+  #isReturning = false
+  /** When the wake-ups so far are paid for, at one in `WAKE_MS`. */
+  #restedAt = 0
+  /** @type {import("./time.js").Timer} */
   #hiddenTimer
+  /** @type {import("./time.js").Timer} */
+  #wakeTimer
   /** @type {(() => void)[]} Each removes a listener. */
   #stops = []
 
@@ -23,7 +35,7 @@ export class Device {
    * @param {(error: Error) => void} client.onRefused
    * @param {(report: () => void) => void} client.noteUse
    * @param {(status: DeviceStatus) => void} client.leave Disconnects, and shows this status meanwhile.
-   * @param {() => void} client.dial
+   * @param {() => void} client.wake
    */
   constructor({ status = "online", activity, appState, background = "away" }, client) {
     if (!["away", "leave"].includes(background)) throw new TypeError('background must be "away" or "leave"')
@@ -35,12 +47,12 @@ export class Device {
     if (isPage && activity) for (const type of INPUT_EVENTS) this.#listen(type, this.note)
     if (isPage && (this.#leaves ? !appState : activity)) {
       this.#listen("visibilitychange", this.#onVisibility)
-      this.#onVisibility()
+      if (document.hidden) this.#onVisibility()
     }
     if (appState) {
       const subscription = appState.addEventListener("change", this.#onAppState)
       this.#stops.push(() => subscription.remove())
-      this.#onAppState(appState.currentState)
+      if (appState.currentState === "background") this.#hide()
     }
   }
 
@@ -60,8 +72,18 @@ export class Device {
     if (this.#status === "online") this.#client.noteUse(() => this.#report())
   }
 
+  wake = () => {
+    clearTimeout(this.#wakeTimer)
+    const wait = this.#restedAt - (WAKES_AT_ONCE - 1) * WAKE_MS - now()
+    if (wait > 0) return void (this.#wakeTimer = setTimeout(this.wake, wait))
+    this.#restedAt = Math.max(this.#restedAt, now()) + WAKE_MS
+    if (this.#isReturning) this.#setHidden(false)
+    if (!this.hasLeft) this.#client.wake()
+  }
+
   close() {
     clearTimeout(this.#hiddenTimer)
+    clearTimeout(this.#wakeTimer)
     for (const stop of this.#stops) stop()
   }
 
@@ -82,8 +104,9 @@ export class Device {
 
   #onVisibility = () => {
     clearTimeout(this.#hiddenTimer)
-    if (document.hidden && !this.#leaves) this.#hiddenTimer = setTimeout(() => this.#setHidden(true), HIDDEN_MS)
-    else this.#setHidden(document.hidden)
+    if (!document.hidden) this.#show()
+    else if (this.#leaves) this.#hide()
+    else this.#hiddenTimer = setTimeout(() => this.#hide(), HIDDEN_MS)
   }
 
   /**
@@ -91,15 +114,26 @@ export class Device {
    * @param {string | null} state
    */
   #onAppState = (state) => {
-    if (state !== "inactive") this.#setHidden(state === "background")
+    if (state === "background") this.#hide()
+    else if (state !== "inactive") this.#show()
+  }
+
+  #show() {
+    this.#isReturning = true
+    this.wake()
+  }
+
+  #hide() {
+    clearTimeout(this.#wakeTimer)
+    this.#setHidden(true)
   }
 
   /** @param {boolean} isHidden */
   #setHidden(isHidden) {
     const [before, hadLeft] = [this.#status, this.hasLeft]
     this.#isHidden = isHidden
+    this.#isReturning = false
     if (this.hasLeft) return this.#client.leave(this.#status)
-    if (hadLeft) this.#client.dial()
     if (hadLeft || this.#status === before) this.note()
     else this.#report()
   }

@@ -22,9 +22,10 @@ const swapStored = (url, value) => {
 /**
  * Begin to follow the page, and return the function that ends that.
  * @param {import("./connection.js").Connection} connection
+ * @param {() => void} wake
  * @param {number} [roomLingerMs]
  */
-export const followPage = (connection, roomLingerMs) => {
+export const followPage = (connection, wake, roomLingerMs) => {
   const takeOver = () => connection.takeOver(swapStored(connection.firstUrl) ?? {})
   /** @param {Event & { persisted?: boolean }} event */
   const onPage = ({ type, persisted }) => {
@@ -35,7 +36,7 @@ export const followPage = (connection, roomLingerMs) => {
     }
     // The pages since have counted the session's resumes, or have ended it.
     if (type === "pageshow" && persisted) takeOver()
-    if (type === "pageshow" ? persisted : type === "online" || !document.hidden) connection.wake()
+    if (type === "pageshow" ? persisted : type === "online" || !document.hidden) wake()
   }
   takeOver()
   for (const type of PAGE_EVENTS) globalThis.addEventListener?.(type, onPage)

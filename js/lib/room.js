@@ -258,7 +258,7 @@ export class Room extends Emitter {
     this.#viewReceived = true
     this.#view = view
     if (view.quality === "starting" && !this.synced) this.#confirmOnly([])
-    this._clearStale()
+    this.#clearStale()
   }
 
   /**
@@ -271,7 +271,12 @@ export class Room extends Emitter {
     this.#staleView ??= { quality: "partial", silent: [silent], as_of, unreachable }
   }
 
-  _clearStale() {
+  /** Note that the connection answers again. What it has not loaded yet stays stale. */
+  _recover() {
+    if (this.synced || this.#viewReceived) this.#clearStale()
+  }
+
+  #clearStale() {
     this.#staleView = undefined
     this._publishView()
   }
@@ -324,7 +329,7 @@ export class Room extends Emitter {
     this._isAwaited = false
     this._resolve?.(this)
     // A gateway with a partial view would have sent that view first.
-    if (this.#viewReceived) this._clearStale()
+    if (this.#viewReceived) this.#clearStale()
     else this._view(COMPLETE)
   }
 }

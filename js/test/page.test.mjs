@@ -119,6 +119,22 @@ test("a waiting client dials at once when the tab or the network returns", async
   }
 })
 
+test("a tab that returns checks its socket, and its lists blink only after a sleep", async () => {
+  const peer = load()
+  const [watch, told] = [peer.client.watch("bob"), []]
+  await peer.stand()
+  await peer.tell({ type: "status", user: "bob", status: "online" })
+  watch.onStatus(({ certain }) => told.push(certain))
+  for (const [sleepMs, events] of [[0, []], [60_000, [false, true]]]) {
+    mock.timers.setTime(Date.now() + sleepMs)
+    peer.said()
+    fire("visibilitychange")
+    assert.equal(watch.statuses.get("bob").certain, false)
+    await peer.tell({ type: "pong", t: peer.said().at(-1).t })
+    assert.deepEqual([watch.statuses.get("bob").certain, told], [true, events])
+  }
+})
+
 test("the client works without storage, and can ignore its page", async () => {
   sessionStorage.getItem = () => assert.fail("blocked")
   for (const lifecycle of [true, false]) {
@@ -133,6 +149,12 @@ test("the client works without storage, and can ignore its page", async () => {
 const active = async (options) => {
   const peer = load(options)
   await peer.stand({ heartbeat_ms: 3_600_000 })
+  const { socket } = peer
+  socket.send = (text) => {
+    const frame = JSON.parse(text)
+    if (frame.type === "ping") queueMicrotask(() => peer.tell({ type: "pong", t: frame.t }))
+    else socket.said.push(frame)
+  }
   const sent = async () => {
     const frames = peer.said()
     await peer.tell(...frames.map(({ id }) => ({ type: "ok", id })))
@@ -210,6 +232,7 @@ test("an app in the background is away at once, until the client is closed", asy
   turn("active", "background")
   peer.client.setStatus("online")
   turn("active")
+  await peer.pass(0)
   await peer.pass(60_000)
   peer.client.noteActivity()
   assert.deepEqual(await sent(), ["dnd", "away", "online", "online"])

@@ -363,7 +363,7 @@ class PresenceClient:
         self._loop.run(self._client.suspend())
 
     def resume(self) -> None:
-        """Begin to reconnect after `suspend`, with all rooms, watches and activities."""
+        """Begin to reconnect after `suspend`, a sleep of the machine or a loss of its network."""
         self._loop.run(self._client.resume())
 
     def refresh(self) -> None:

@@ -304,7 +304,11 @@ class PresenceClient:
         await self._connector.settle()
 
     async def resume(self) -> None:
-        """Begin to reconnect after `suspend`. The event `Connected` follows."""
+        """Begin to reconnect after `suspend`. The event `Connected` follows.
+
+        Also call it when the network is back or the machine has slept. The client then dials at
+        once, or checks its connection and is uncertain until the answer.
+        """
         self._host.post(AppMoved(to_background=False))
 
     async def refresh(self) -> None:

@@ -27,7 +27,7 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 
-__all__ = ["Handshake", "Heartbeat", "Reaction", "ReconnectPolicy"]
+__all__ = ["PROBE_MS", "Handshake", "Heartbeat", "Reaction", "ReconnectPolicy"]
 
 
 #: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
@@ -43,6 +43,11 @@ _REFUSALS_MAX: Final = 12
 _FINAL_CODES: Final = range(4400, 4500)
 #: The timeout for a pong, unless a quarter of the lease is shorter.
 _ANSWER_MS_MAX: Final = 5_000
+#: How long a connection from before a wake-up has to show that it works.
+PROBE_MS: Final = 1_000
+#: After so many wake-ups in a row, each waits for its turn.
+_WAKES_AT_ONCE: Final = 10
+_WAKE_MS: Final = 2_000
 
 
 class Reaction(enum.Enum):
@@ -89,6 +94,12 @@ class ReconnectPolicy:
         #: What the gateway sent before it closes. `note_lost` clears both, a welcome the error.
         self.goaway: Goaway | None = None
         self.error: Err | None = None
+        #: The end of the pause that a gateway has asked for. No wake-up shortens it.
+        self.paused_until = Instant(0)
+        #: When the wake-ups so far are paid for, at one in `_WAKE_MS`.
+        self._rested_at = Instant(0)
+        #: Whether the next attempt is that of a wake-up.
+        self._is_woken = False
 
     @property
     def urls(self) -> list[str]:
@@ -121,10 +132,14 @@ class ReconnectPolicy:
     def note_connected(self, url: str) -> None:
         """Record an established connection to this gateway, and reset the backoff."""
         self.url, self.attempts, self.refusals = url, 0, []
+        self.paused_until = Instant(0)
 
-    def start_over(self) -> None:
-        """Forget the backoff and the last gateway's warnings, after a pause of any length."""
+    def wake(self, now: Instant) -> Instant:
+        """Forget the backoff and the last gateway's warnings, and return when to dial."""
         self.attempts, self.goaway, self.error = 0, None, None
+        self._is_woken = True
+        turn = self._rested_at - (_WAKES_AT_ONCE - 1) * _WAKE_MS
+        return Instant(max(now, turn, self.paused_until))
 
     def reaction_to(self, code: int, *, can_ask: bool, may_have_moved: bool) -> Reaction:
         """Return the reaction to a close code.
@@ -151,6 +166,8 @@ class ReconnectPolicy:
 
     def begin(self, now: Instant) -> None:
         """Count an attempt, and set its `greeting_ms`."""
+        if self._is_woken:
+            self._is_woken, self._rested_at = False, Instant(max(self._rested_at, now) + _WAKE_MS)
         count = len(self.urls)
         rounds, tried = divmod(self.attempts, count)
         if not tried:
@@ -321,6 +338,9 @@ class Heartbeat:
         self._wait_ms = heartbeat_ms
         #: Set by a ping that requests a pong, cleared by the next frame from the gateway.
         self._pinged_at: Instant | None = None
+        #: Set by the ping of a wake-up, and cleared only by its answer. Other frames may have
+        #: waited in a connection that is dead by now.
+        self.probed_at: Instant | None = None
 
     @property
     def answer_ms(self) -> int:
@@ -338,6 +358,8 @@ class Heartbeat:
 
     def deadline(self) -> Instant:
         """Return when the next heartbeat or an awaited pong is due."""
+        if self.probed_at is not None:
+            return Instant(self.probed_at + PROBE_MS)
         if self._pinged_at is None:
             return self._beat_at
         return min(self._beat_at, Instant(self._pinged_at + self.answer_ms))
@@ -349,6 +371,8 @@ class Heartbeat:
 
     def is_unanswered(self, now: Instant) -> bool:
         """Return whether a ping has timed out."""
+        if self.probed_at is not None:
+            return now >= self.probed_at + PROBE_MS
         return self._pinged_at is not None and now >= self._pinged_at + self.answer_ms
 
     def take_due(self, now: Instant) -> Ping | None:

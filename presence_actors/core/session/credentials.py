@@ -226,6 +226,12 @@ class Permits:
                 jitter_ms = again_jitter_ms(permit.failures, self._knobs, self._rng)
                 permit.fetch_at = Instant(now + AGAIN_MS + jitter_ms)
 
+    def wake(self, now: Instant) -> None:
+        """End the backoff of the functions that have failed, perhaps for lack of a network."""
+        for permit in self._permits.values():
+            if permit.fetch_at is not None:
+                permit.fetch_at = now
+
     def restate(self, now: Instant) -> list[SessionEffect]:
         """Show all needed permits on a new connection."""
         self._drop_unused(list(self._permits))

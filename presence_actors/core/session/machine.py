@@ -11,6 +11,7 @@ tried. If a frame arrives on the fallback before the next welcome, the session c
 
 From each phase the application can move to `suspended`, in which nothing is sent, and from there
 to `waiting`. The gateway keeps the session for the grace period; after that a new one begins.
+In any other phase, a return of the application is a *wake-up*, which ends the present wait.
 
 Rules:
 
@@ -35,7 +36,13 @@ from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.session.activities import ACTIVITY_ID, DeviceActivities
-from presence_actors.core.session.connection import Handshake, Heartbeat, Reaction, ReconnectPolicy
+from presence_actors.core.session.connection import (
+    PROBE_MS,
+    Handshake,
+    Heartbeat,
+    Reaction,
+    ReconnectPolicy,
+)
 from presence_actors.core.session.credentials import Permits, ServerClock, TokenRefresh
 from presence_actors.core.session.interface import (
     AppAsked,
@@ -212,7 +219,7 @@ class SessionMachine:
             case AppAsked():
                 return self._on_asked(event, now)
             case AppMoved(to_background=to_background):
-                return self._suspend(now) if to_background else self._resume(now)
+                return self._suspend(now) if to_background else self._wake(now)
             case RefreshAsked(request=request):
                 return self._token_refresh.ask(request, now.instant)
             case RefreshFailed(reason=reason):
@@ -419,6 +426,7 @@ class SessionMachine:
         was_established = self._phase is Phase.STANDING
         if refused:
             wait_ms = self._gateways.note_refused(reason)
+            self._gateways.paused_until = Instant(now.instant + wait_ms)
         else:
             wait_ms = self._gateways.note_lost(now.instant, drained=drained)
         self._phase = Phase.WAITING
@@ -449,11 +457,15 @@ class SessionMachine:
 
     def _on_unresponsive(self, now: Now) -> list[SessionEffect]:
         """Keep the connection as the fallback, report stale state, and schedule an attempt."""
-        answer_ms = self._heartbeat.answer_ms
+        is_probe = self._heartbeat.probed_at is not None
+        answer_ms = PROBE_MS if is_probe else self._heartbeat.answer_ms
         reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
-        # Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
-        wait_ms = answer_ms + int(self._rng.random() * answer_ms)
-        self._gateways.advance()
+        if is_probe:
+            wait_ms = self._gateways.wake(now.instant) - now.instant
+        else:
+            # Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
+            wait_ms = answer_ms + int(self._rng.random() * answer_ms)
+            self._gateways.advance()
         self._phase, self._has_fallback = Phase.WAITING, True
         self._retry_at = None
         self._next_at = Instant(now.instant + wait_ms)
@@ -471,6 +483,7 @@ class SessionMachine:
             reason = f"{self._handshake.url} answers again"
             effects.append(CloseConnection(code=_GIVEN_UP, reason=reason))
         self._phase, self._has_fallback = Phase.STANDING, False
+        self._heartbeat.probed_at = None
         self._gateways.note_connected(self._handshake.url)
         events = [
             WelcomeHappened(gateway=self._handshake.gateway, resumed=True),
@@ -504,14 +517,44 @@ class SessionMachine:
         self._next_at, self._retry_at = Instant(now.instant + grace_ms), None
         return [*effects, *self._note_disconnected()]
 
-    def _resume(self, now: Now) -> list[SessionEffect]:
-        if self._phase is not Phase.SUSPENDED:
+    def _wake(self, now: Now) -> list[SessionEffect]:
+        """End every wait, because the application or its network is back."""
+        self._permits.wake(now.instant)
+        if self._phase is Phase.STANDING:
+            return self._probe(now)
+        effects: list[SessionEffect] = []
+        if self._phase is Phase.SUSPENDED:
+            if now.instant >= self._next_at:
+                self._handshake.start_anew()
+            self._used_at = now.instant
+        elif self._phase is not Phase.WAITING:
+            if now.instant < self._next_at - self._gateways.greeting_ms + PROBE_MS:
+                return []  # The attempt has just made a step, or waits for its token.
+            effects = [*self._bye_if_new(), CloseConnection(code=_GIVEN_UP, reason="woken up")]
+            self._gateways.advance()
+        self._phase, self._next_at = Phase.WAITING, self._gateways.wake(now.instant)
+        return effects
+
+    def _probe(self, now: Now) -> list[SessionEffect]:
+        """Ask whether the connection still works, and report stale state until the answer."""
+        if self._heartbeat.probed_at is not None:
             return []
-        if now.instant >= self._next_at:
-            self._handshake.start_anew()
-        self._gateways.start_over()
-        self._phase, self._next_at, self._used_at = Phase.WAITING, now.instant, now.instant
-        return []
+        self._heartbeat.probed_at = now.instant
+        self._mark_stale()
+        ping = self._track_sent([Say(Ping(t=now.instant))], now)
+        return [*ping, *map(Tell, self._presence.stale_events())]
+
+    def _on_pong(self, pong: Pong, now: Now) -> list[SessionEffect]:
+        self._clock.note_pong(pong, now.instant)
+        if self._heartbeat.probed_at is None or pong.t != self._heartbeat.probed_at:
+            return []
+        self._heartbeat.probed_at = None
+        return [*map(Tell, self._presence.clear_stale())]
+
+    def _bye_if_new(self) -> list[SessionEffect]:
+        """End the session that a slow gateway may yet open for a first hello. Nobody knows it."""
+        is_first = self._phase is Phase.GREETING and self._handshake.session is None
+        return [Say(message=Bye())] if is_first else []
 
     def _bye(self, *, linger_ms: int = 0) -> list[SessionEffect]:
         return [Say(Bye(linger_ms=linger_ms))] if self._has_greeted else []
@@ -563,9 +606,7 @@ class SessionMachine:
             if now.instant - self._next_at > _LATE_MS:
                 self._next_at = Instant(now.instant + self._gateways.greeting_ms)
                 return []
-            # A slow gateway may yet open a session for a first hello, which nobody could resume.
-            is_first = self._phase is Phase.GREETING and self._handshake.session is None
-            bye = [Say(message=Bye())] if is_first else []
+            bye = self._bye_if_new()
             return [*bye, *self._give_up(now, f"{self._gateways.url} gave no welcome in time")]
         if self._phase is not Phase.STANDING:
             return []
@@ -628,13 +669,13 @@ class SessionMachine:
                 return self._on_error(message, now)
             case Goaway():
                 self._gateways.goaway = message
+                self._gateways.paused_until = Instant(now.instant + message.retry_in_ms)
                 if message.gateways:
                     # Those gateways may be stopping too. A stable order ensures each is tried.
                     self._gateways.learn(message.gateways, more=True)
                 return []
             case Pong():
-                self._clock.note_pong(message, now.instant)
-                return []
+                return self._on_pong(message, now)
             case MessageFrame():
                 return self._messages.take(message, now.instant)
             case OwnIntent():
@@ -676,7 +717,7 @@ class SessionMachine:
             closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
             closed += self._note_disconnected()
         self._phase = Phase.STANDING
-        self._gateways.error = None
+        self._gateways.error = self._heartbeat.probed_at = None
         resumed = self._handshake.note_welcome(welcome, self._gateways.url)
         self._heartbeat.heartbeat_ms = welcome.heartbeat_ms
         self._heartbeat.lease_ms = welcome.lease_ms
@@ -725,6 +766,7 @@ class SessionMachine:
             # Of the frames without an id, only the renewal of a token can be forbidden.
             return self._leave(CloseCode.KICKED, OTHER_USER)
         self._gateways.error = error
+        self._gateways.paused_until = Instant(now.instant + (error.retry_after_ms or 0))
         code = _CLOSES.get(error.code, _GIVEN_UP)
         reaction = self._reaction_to(code, was_established=is_established)
         if reaction is Reaction.END:

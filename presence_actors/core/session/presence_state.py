@@ -77,6 +77,8 @@ class _RoomState:
     #: Whether a snapshot or a resumed diff arrived on the current connection. Until then other
     #: diffs have no base.
     is_synced: bool = False
+    #: Whether the current connection has told anything that replaces a stale view.
+    is_current: bool = False
     #: The id of the latest `sub`, until it is answered. Frames that arrive before the answer belong
     #: to an earlier subscription.
     pending_sub: int | None = None
@@ -276,7 +278,7 @@ class PresenceState:
         self._statuses.update(self.statuses)
         self._doubt = self._stale_since = None
         for room in self._rooms.values():
-            room.is_synced = False
+            room.is_synced = room.is_current = False
             room.partial_snapshot = {}
             room.parts = 0
             room.pending_sub = None
@@ -300,8 +302,11 @@ class PresenceState:
         return self._publish(list(self._stale_views))
 
     def clear_stale(self) -> list[Presence]:
-        """Clear the stale marks. The same connection has recovered, so nothing was missed."""
-        stale, self._stale_views, self._stale_since = list(self._stale_views), {}, None
+        """Clear the stale marks of all that the connection has loaded, since it answers again."""
+        stale = [topic for topic in self._stale_views if self._rooms[topic].is_current]
+        for topic in stale:
+            del self._stale_views[topic]
+        self._stale_since = None
         return self._publish(stale)
 
     def _publish(self, topics: list[str]) -> list[Presence]:
@@ -432,7 +437,7 @@ class PresenceState:
         self._views_received.add(frame.scope)
         self._views[frame.scope] = frame
         if frame.quality == Quality.STARTING and not room.is_synced:
-            room.unconfirmed = {*room.entries}
+            room.unconfirmed, room.is_current = {*room.entries}, True
             self._stale_views.pop(frame.scope, None)
         return self._publish_view(frame.scope, self._with_unconfirmed(frame))
 
@@ -442,6 +447,7 @@ class PresenceState:
 
     def _confirm(self, topic: str) -> list[Presence]:
         """Clear a room's stale mark, and return the event if that changes its view."""
+        self._rooms[topic].is_current = True
         self._stale_views.pop(topic, None)
         if topic not in self._views_received:
             # The view of an earlier gateway does not apply. This gateway would have sent its own
