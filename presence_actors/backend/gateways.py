@@ -120,6 +120,8 @@ class Gateways:
     transport: Transport
     #: Looks the cluster up again within a number of seconds, or raises `PresenceError`.
     look_up: Callable[[float], Access] | None = None
+    #: Returns the token for each request, in place of one that `access` signs.
+    token: Callable[[], str] | None = None
     #: How far the clock of the gateway that answered last is ahead of ours, at least.
     ahead_s: float = 0.0
     #: The latest time that a gateway has told. All finished commands have run by then.
@@ -256,13 +258,16 @@ class _Attempts:
         url, self._key = self._untried.pop(0), gateways.access.key
         if gateways.look_up is not None:
             bypass_proxy([url])
-        token = mint(
-            _NAME,
-            key=self._key,
-            ttl_ms=call.token_ms,
-            namespace=gateways.namespace,
-            scopes=call.scopes,
-        )
+        if gateways.token is None:
+            token = mint(
+                _NAME,
+                key=self._key,
+                ttl_ms=call.token_ms,
+                namespace=gateways.namespace,
+                scopes=call.scopes,
+            )
+        else:
+            token = gateways.token()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         silence_s = min(call.silence_s, left_s)
         if call.method != "GET":
@@ -322,7 +327,7 @@ class _Attempts:
             remedy = "check the URL, and that the gateways' release has this route"
         elif status == HTTPStatus.UNAUTHORIZED:
             is_final = await gateways.refresh(self._left_s / 2) and gateways.access.key == self._key
-            remedy = _key_remedy(self._key)
+            remedy = "" if gateways.token else _key_remedy(self._key)
         if is_final:
             reason = f"{url}: {failure.message}"
             raise RequestRefused(reason, status=status, code=failure.code, remedy=remedy)

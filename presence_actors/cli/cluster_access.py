@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -63,3 +64,18 @@ def attached_to(zone: str) -> Iterator["Cluster"]:
         yield cluster
     finally:
         cluster.disconnect()
+
+
+def cluster_secret_keys(folder: "StateFolder | None", secret_file: Path | None) -> list[bytes]:
+    """Return the keys of the cluster secret in a file, or else in a state folder, if it has one."""
+    from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, parse_secret
+    from presence_actors.cli.options.table import read_secret
+    from presence_actors.links.cluster_secret import ClusterSecret
+
+    if secret_file is not None:
+        secret = parse_secret(read_secret(secret_file, "secret-file"), str(secret_file))
+    elif folder is not None and (folder.path / LINK_SECRET_FILE).exists():
+        secret = parse_secret(folder.read_link_secret(), str(folder.path / LINK_SECRET_FILE))
+    else:
+        return []
+    return [*ClusterSecret.decode(secret).keys]

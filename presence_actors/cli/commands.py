@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperGroup
 
-from presence_actors.cli.act import client_commands, explain, tokens
+from presence_actors.cli.act import client_commands, console, explain, tokens
 from presence_actors.cli.examine import logs, status
 from presence_actors.cli.run import (
     changes,
@@ -26,7 +26,7 @@ from presence_actors.lab.sim import command as sim
 _SECTIONS: Final = {
     "Get started": ("demo", "serve", "up", "status", "down"),
     "Act as a user": ("watch", "who", "join", "set"),
-    "Diagnose": ("doctor", "explain", "logs", "webhooks", "pseudonym"),
+    "Diagnose": ("console", "doctor", "explain", "logs", "webhooks", "pseudonym"),
     "Change a cluster": ("config", "scale", "restart", "drain", "drain-zone", "retire-zone"),
     "Back up and recover": ("backup", "restore", "remove-machine", "open-shards"),
     "Tokens and keys": ("token", "permit", "cert", "secret"),
@@ -62,6 +62,7 @@ logs.register(app)
 recovery.register(app)
 faults.register(app)
 client_commands.register(app)
+console.register(app)
 explain.register(app)
 tokens.register(app)
 link_keys.register(app)

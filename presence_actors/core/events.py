@@ -77,6 +77,7 @@ __all__ = [
     "PermitShown",
     "QueryDropped",
     "QueryReceived",
+    "RefusalSent",
     "ReplicaEvent",
     "RestoreRequested",
     "SaveAnswered",
@@ -133,7 +134,7 @@ class MessagesReceived(msgspec.Struct, frozen=True, tag=True):
 
 
 class NoticeAnswered(msgspec.Struct, frozen=True, tag=True):
-    """An app server accepted a notification, or the delivery failed for `reason`."""
+    """An app server accepted a notification, or the delivery failed. `reason` has the status."""
 
     shard: ShardId
     id: str
@@ -142,6 +143,8 @@ class NoticeAnswered(msgspec.Struct, frozen=True, tag=True):
     #: The receiver asks to pause notifications for this long or, with `is_gone`, to stop them.
     retry_after_ms: int = 0
     is_gone: bool = False
+    #: The start of the answer's body. It may name users, so it is for consoles and not for logs.
+    text: str = ""
 
 
 class DiskRead(msgspec.Struct, frozen=True, tag=True):
@@ -350,6 +353,20 @@ class ShedRequested(msgspec.Struct, frozen=True, tag=True):
     to: list[str] = []
 
 
+class RefusalSent(msgspec.Struct, frozen=True, tag=True, kw_only=True):
+    """The driver has sent an error, its own or the machine's, which consoles should list."""
+
+    #: The caller, if a token with the right signature has named her.
+    bearer: Identity | None
+    code: str
+    message: str
+    action: str = ""
+    target: str = ""
+    #: The method and the path of an HTTP request, and the origin of its page.
+    request: str = ""
+    origin: str = ""
+
+
 class ClientTurnedAway(msgspec.Struct, frozen=True, tag=True):
     """The driver has refused a client, or has kept one waiting until it gave up."""
 
@@ -387,6 +404,7 @@ GatewayEvent = (
     | ShedRequested
     | LeaseRenewed
     | ClientTurnedAway
+    | RefusalSent
     | MessagesReceived
     | ClusterChanged
     | DeadlineReached

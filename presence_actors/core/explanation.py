@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator, Mapping
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import Final
 
 import msgspec
 
+from presence_actors.core.attempts import Refusal, Webhook, newest
 from presence_actors.core.entries import Activities, Meta, entry_ref
 from presence_actors.core.ids import NodeId, NodeName, UserId, name_of, user_topic, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import TRANSITIONS_SHOWN_MAX, TRIGGERS_EXPLAINED_MAX
+from presence_actors.core.limits import (
+    RECENT_PER_USER_MAX,
+    TRANSITIONS_SHOWN_MAX,
+    TRIGGERS_EXPLAINED_MAX,
+)
 from presence_actors.core.triggers import ExplainedTrigger, Wait
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
@@ -135,6 +140,8 @@ class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until: WallMs | None = None
     #: Whether a worker derived this from a row of `gateway`, which has a more exact record.
     is_derived: bool = False
+    #: For `WEBHOOK_DONE` at the worker that has posted it: `accepted` or `given up`.
+    outcome: str = ""
 
 
 def describe(recorded: Recorded) -> str:
@@ -143,6 +150,8 @@ def describe(recorded: Recorded) -> str:
     >>> describe(Recorded(WallMs(0), Cause.INTENT_SET, detail="dnd"))
     'intent set to dnd'
     """
+    if recorded.outcome:
+        return f"webhook {recorded.outcome}: {recorded.detail}"
     text = _TEXTS.get(recorded.cause)
     return recorded.cause if text is None else text.format(recorded.detail)
 
@@ -286,6 +295,8 @@ class SeatReport(msgspec.Struct, frozen=True, kw_only=True):
     transitions: list[Recorded]
     sessions: list[HeldSession] = []
     triggers: list[ExplainedTrigger] = []
+    refusals: list[Refusal] = []
+    webhooks: list[Webhook] = []
 
 
 class ExplainedEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -372,6 +383,9 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     #: Her armed triggers and those of the last hour, oldest first, and whether older ones exist.
     triggers: list[ExplainedTrigger] = []
     has_older_triggers: bool = False
+    #: Her latest refusals in this zone, and the latest webhooks about her, newest first.
+    refusals: list[Refusal] = []
+    webhooks: list[Webhook] = []
 
 
 # --- assembling it --------------------------------------------------------------------------------
@@ -435,6 +449,8 @@ def explain(standing: Standing, reports: Reports) -> Explanation:
         has_older=len(shown) < len(history),
         triggers=triggers[-TRIGGERS_EXPLAINED_MAX:],
         has_older_triggers=len(triggers) > TRIGGERS_EXPLAINED_MAX,
+        refusals=newest(chain(*(one.refusals for one in answered.values())), RECENT_PER_USER_MAX),
+        webhooks=newest(chain(*(one.webhooks for one in answered.values())), RECENT_PER_USER_MAX),
     )
 
 
@@ -549,7 +565,8 @@ def _history(standing: Standing, answered: Mapping[NodeName, SeatReport]) -> lis
                 # Replicas record the same row with the same time. A gateway's records all differ.
                 is_own = one.gateway == report.node
                 source = f"{report.node}/{index}" if is_own else one.detail
-                merged.setdefault((one.at, one.session, source), one)
+                if (key := (one.at, one.session, source)) not in merged or one.outcome:
+                    merged[key] = one
     for one in _from_rows(standing):
         merged.setdefault((one.at, one.session, one.detail), one)
     recorded = sorted(merged.values(), key=lambda one: one.at)

@@ -76,6 +76,10 @@ __all__ = [
     "QUERY_ROOMS_MAX",
     "QUERY_SHARED_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
+    "RECENT_MAX",
+    "RECENT_PER_TENANT_MAX",
+    "RECENT_PER_USER_MAX",
+    "RECENT_TEXT_CHARACTERS_MAX",
     "RECONNECTS_PER_SECOND",
     "RELAYED_BYTES_PER_SECOND_MAX",
     "REPEAT_MS_MAX",
@@ -262,6 +266,13 @@ TRIGGERS_PER_TARGET_MAX: Final = 1_000
 TRIGGERS_PER_SHARD_MAX: Final = 100_000
 #: Triggers in the explanation of a user. Beyond: the oldest are left out.
 TRIGGERS_EXPLAINED_MAX: Final = 50
+#: The refusals that a gateway keeps for consoles: of one user, of one namespace, and in all. A
+#: worker keeps as many notable webhooks, and as many others. Beyond: the oldest are dropped.
+RECENT_PER_USER_MAX: Final = 20
+RECENT_PER_TENANT_MAX: Final = 200
+RECENT_MAX: Final = 4_000
+#: Each text in those. Beyond: it is cut off.
+RECENT_TEXT_CHARACTERS_MAX: Final = 400
 #: How long a trigger is due before operators are told. No wait after a single fault is that long.
 TRIGGER_STUCK_MS: Final = 120_000
 #: Changes of a map that a gossip delta sends as a list of rows. Beyond: the rows go in columns,

@@ -41,11 +41,17 @@ __all__ = [
     "TriggerWalk",
     "TriggersPage",
     "Walk",
+    "matches",
 ]
 
 _Hash = Annotated[int, msgspec.Meta(ge=0)]
 #: The user of an entry in a room and, if the entry is in doubt, the last contact with it.
 Occupant = tuple[UserId, WallMs | None]
+
+
+def matches(name: str, search: str) -> bool:
+    """Return whether a name contains a text, in any case."""
+    return not search or search.casefold() in name.casefold()
 
 
 class SliceQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -55,6 +61,8 @@ class SliceQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
     shard: ShardId
     after: UserId | None = None
     start: _Hash = 0
+    #: Saves work. A worker of 0.4.0 skips this field, so the walk applies it again.
+    search: str = ""
 
 
 class Slice(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -81,6 +89,7 @@ class RoomQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
     after: str | None = None
     #: Both halves of a key's hash, because a large room takes several slices.
     start: tuple[_Hash, _Hash] = (0, 0)
+    search: str = ""
 
 
 class RoomSlice(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -178,6 +187,8 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
         self._mute: list[NodeName] = []
         #: The workers without a synced replica of the present shard.
         self._unsynced: list[NodeName] = []
+        #: How many slices were full, and so had a next one. It tells the cost of the walk.
+        self.full_slices = 0
 
     def question(self) -> tuple[NodeName, _Question] | None:
         """Return the next question and the worker for it, or None if none is needed."""
@@ -200,6 +211,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
         if answer.next is None:
             self._next_shard()
         else:
+            self.full_slices += 1
             self._question = replace(self._question, after=None, start=answer.next)
 
     @abstractmethod
@@ -233,9 +245,15 @@ class Walk(ShardWalk[SliceQuestion, Slice]):
     """Gathers one page of up to `limit` users, or without a limit counts all of them."""
 
     def __init__(
-        self, sources: Sources, namespace: Namespace, *, after: UserId | None, limit: int | None
+        self,
+        sources: Sources,
+        namespace: Namespace,
+        *,
+        after: UserId | None,
+        limit: int | None,
+        search: str = "",
     ) -> None:
-        super().__init__(sources, SliceQuestion(namespace, sources.first, after))
+        super().__init__(sources, SliceQuestion(namespace, sources.first, after, search=search))
         self._limit = limit
         self._users: list[StatusFrame] = []
         self._counts = Counter[UserStatus]()
@@ -255,7 +273,8 @@ class Walk(ShardWalk[SliceQuestion, Slice]):
         if self._limit is None:
             self._counts.update(one.status for one in answer.users)
         else:
-            self._users += answer.users[: self._limit - len(self._users)]
+            found = [one for one in answer.users if matches(one.user, self._question.search)]
+            self._users += found[: self._limit - len(self._users)]
 
     @property
     def _is_full(self) -> bool:
@@ -271,9 +290,18 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
     """
 
     def __init__(
-        self, sources: Sources, namespace: Namespace, *, prefix: str, after: str | None, limit: int
+        self,
+        sources: Sources,
+        namespace: Namespace,
+        *,
+        prefix: str,
+        after: str | None,
+        limit: int,
+        search: str = "",
     ) -> None:
-        super().__init__(sources, RoomQuestion(namespace, sources.first, prefix, after))
+        super().__init__(
+            sources, RoomQuestion(namespace, sources.first, prefix, after, search=search)
+        )
         self._limit = limit
         #: {room: the occupant of each entry}, until the gateway has checked them.
         self._unchecked: dict[str, list[Occupant]] = {}
@@ -309,8 +337,9 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
 
     def _gather(self, answer: RoomSlice) -> None:
         for room, occupants in answer.rooms.items():
-            self._unchecked.setdefault(room, []).extend(occupants)
-            self._unchecked_count += len(occupants)
+            if matches(room_name(room), self._question.search):
+                self._unchecked.setdefault(room, []).extend(occupants)
+                self._unchecked_count += len(occupants)
 
     @property
     def _is_full(self) -> bool:

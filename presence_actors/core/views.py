@@ -18,11 +18,14 @@ __all__ = [
     "HttpSessionsView",
     "NoticesView",
     "PeerLag",
+    "ProcessSummary",
     "ReplicaView",
     "StuckTrigger",
     "TriggersView",
+    "TroubleSummary",
     "Unready",
     "WorkerView",
+    "ZoneSummary",
     "ZoneView",
     "zone_lags",
 ]
@@ -184,6 +187,8 @@ class GatewayView(msgspec.Struct, frozen=True):
     #: Those of `sessions` that are past their time, while a silence or an overload keeps them. A
     #: drain awaits all others, since the replicas would begin the wait for their clients again.
     kept: int = 0
+    #: The share of the shards for whose users no `offline` is certain; None from 0.4.0.
+    uncertain_share: float | None = None
 
     @property
     def is_whole(self) -> bool:
@@ -235,3 +240,43 @@ def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, 
             before = worst.get(zone, 0)
             worst[zone] = None if lag is None or before is None else max(lag, before)
     return dict(sorted(worst.items()))
+
+
+class ProcessSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """A node, or a gateway or worker of its own. What it lacks or has not told is null."""
+
+    name: str
+    seats: list[NodeName]
+    machine: str
+    #: ready, syncing, silent, or why its gateway takes no clients.
+    state: str
+    connections: int | None = None
+    sessions: int | None = None
+    uncertain_share: float | None = None
+    replicas: int | None = None
+    #: Since its start. Two readings give its load.
+    cpu_ms: int | None = None
+    #: The share of the last minute in which it waited for a core.
+    cpu_wait_share: float | None = None
+    memory_bytes: int | None = None
+
+
+class TroubleSummary(msgspec.Struct, frozen=True):
+    """A problem that needs an operator, with its cause and its remedy."""
+
+    kind: str
+    subject: str
+    text: str
+
+
+class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a zone, as one of its gateways has gathered it."""
+
+    zone: str
+    at: WallMs
+    #: Whether every gateway that answers gives every `offline` without a mark.
+    offline_is_certain: bool
+    troubles: list[TroubleSummary]
+    notes: list[str]
+    processes: list[ProcessSummary]
+    zones: list[ZoneView]

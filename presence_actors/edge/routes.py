@@ -30,12 +30,24 @@ from presence_actors.core.limits import (
     QUERY_ROOMS_MAX,
     QUERY_SHARED_ENTRIES_MAX,
     QUERY_TOPICS_MAX,
+    RECENT_PER_TENANT_MAX,
+    RECENT_PER_USER_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
     TRIGGERS_PER_SHARD_MAX,
     TRIGGERS_PER_TARGET_MAX,
 )
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
-from presence_actors.edge.http import commands, monitoring, online, queries, schemas, triggers
+from presence_actors.core.views import ZoneSummary
+from presence_actors.edge.auth.console_tokens import CONSOLE_SCOPES
+from presence_actors.edge.http import (
+    commands,
+    console,
+    monitoring,
+    online,
+    queries,
+    schemas,
+    triggers,
+)
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.openapi import (
@@ -79,8 +91,9 @@ class _Route(Operation, frozen=True, kw_only=True):
 
     @property
     def is_for_pages(self) -> bool:
-        """Whether a user's own token will do, so that the path must also answer OPTIONS."""
-        return self.preflight or self.or_own or self.scope in (ANY_USER, Scope.READ)
+        """Whether a user's or a console's token will do, so that the path must answer OPTIONS."""
+        scopes = {self.scope, self.or_scope}
+        return self.preflight or self.or_own or not scopes.isdisjoint((ANY_USER, *CONSOLE_SCOPES))
 
 
 class ApiRoute(_Route, frozen=True, kw_only=True):
@@ -97,7 +110,13 @@ class ApiRoute(_Route, frozen=True, kw_only=True):
         scope = None if self.scope == ANY_USER else Scope(self.scope)
         parameters = tuple(one.name for one in self.query) if self.strict else None
         return partial(
-            on.api.serve, self.handler, scope, parameters, or_own=self.or_own, work=self.work
+            on.api.serve,
+            self.handler,
+            scope,
+            parameters,
+            or_own=self.or_own,
+            or_scope=Scope(self.or_scope) if self.or_scope else None,
+            work=self.work,
         )
 
 
@@ -167,6 +186,10 @@ _POLL: Final = (
     Parameter("wait", schemas.DURATION, "With `cursor`: how long to wait for a change; up to 55s."),
     _MAX_STALENESS,
 )
+_SEARCH: Final = Parameter(
+    "search", schemas.text(ID_CHARACTERS_MAX), "Only those whose name contains this, in any case."
+)
+_LATEST: Final = Parameter("limit", schemas.LIMIT, f"How many; up to {RECENT_PER_TENANT_MAX}.")
 _REASON: Final = Parameter("reason", schemas.TEXT, "The reason to show to the user.")
 _VSN: Final = Parameter(
     "vsn", schemas.STRING | {"enum": ["1.0.0", "2.0.0"]}, "The format of frames."
@@ -270,6 +293,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The page.", OnlinePage)} | _USUAL,
         scope=Scope.LIST,
         query=(
+            _SEARCH,
             Parameter("limit", schemas.LIMIT, "Users per page."),
             Parameter("page", schemas.ID, "The value of `next` in the previous page."),
         ),
@@ -291,6 +315,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         scope=Scope.LIST,
         query=(
             Parameter("prefix", schemas.text(ID_CHARACTERS_MAX), "How the rooms' names begin."),
+            _SEARCH,
             Parameter("limit", schemas.LIMIT, "Rooms per page."),
             Parameter("page", schemas.ROOM, "The value of `next` in the previous page."),
         ),
@@ -413,7 +438,9 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "GET /v1/triggers",
         "Get a page of the armed triggers, with what each waits for.",
         {200: ("The page.", TriggersPage)} | _USUAL,
+        details=f"The scope `{Scope.EXPLAIN}` will do too.",
         scope=Scope.TRIGGER,
+        or_scope=Scope.EXPLAIN,
         query=(
             Parameter("id", schemas.ID, "Only those with this id."),
             Parameter("user", schemas.ID, "Only those of this user."),
@@ -555,6 +582,49 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         ),
         handler=monitoring.explanation,
     ),
+    # What a console shows, beside the lists.
+    ApiRoute(
+        "GET /v1/refusals",
+        "Get what the zone's gateways have refused lately, and why.",
+        {200: ("The refusals.", console.LatestRefusals)} | _USUAL,
+        details=f"A gateway keeps {RECENT_PER_USER_MAX} of each user and {RECENT_PER_TENANT_MAX} "
+        "of each namespace, until it restarts. An operator also gets up to `limit` of callers "
+        "without a valid token, such as pages of a wrong origin.",
+        scope=Scope.EXPLAIN,
+        query=(_LATEST,),
+        handler=console.refusals,
+    ),
+    ApiRoute(
+        "GET /v1/webhooks",
+        "Get the latest webhooks of the zone, with the app's answers.",
+        {200: ("The webhooks.", console.LatestWebhooks)} | _USUAL,
+        scope=Scope.EXPLAIN,
+        query=(
+            _LATEST,
+            Parameter(
+                "notable",
+                schemas.FLAG,
+                "true: only those that have failed, or whose trigger has never seen anybody.",
+            ),
+        ),
+        handler=console.webhooks,
+    ),
+    ApiRoute(
+        "GET /v1/zone",
+        "Get the zone's machines and nodes, its troubles, and whether an `offline` is certain.",
+        {200: ("The zone.", ZoneSummary)} | _USUAL,
+        details="Only for an operator: with the token in the link of `presence console`, or with "
+        "an app server's at a gateway without a key.",
+        scope=Scope.EXPLAIN,
+        handler=console.zone,
+    ),
+    ApiRoute(
+        "GET /v1/token",
+        "Get the namespace, the user and the scopes of the caller's token.",
+        {200: ("The token.", console.Bearer)} | _errors(400, 401),
+        scope=ANY_USER,
+        handler=console.bearer,
+    ),
     # WebSockets.
     SocketRoute(
         "GET /ws",
@@ -661,13 +731,13 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     ),
     RawRoute(
         "GET /",
-        "Get the web page that shows live presence.",
+        "Get the console.",
         {200: ("The page.", "text/html")},
         handler=lambda on: on.pages.page_file,
     ),
     RawRoute(
         "GET /static/{name}",
-        "Get a static file of the web page.",
+        "Get a static file of the console.",
         {200: ("The file.", "text/css"), 404: ("There is no such file.", Failure)},
         handler=lambda on: on.pages.page_file,
     ),

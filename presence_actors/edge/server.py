@@ -16,9 +16,11 @@ import msgspec
 from aiohttp import http_exceptions, web
 
 from presence_actors.config import SocketLibrary
+from presence_actors.core.events import RefusalSent
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
+from presence_actors.core.views import ZoneSummary
 from presence_actors.edge.auth.claims import TokenRefused
-from presence_actors.edge.auth.headers import bearer, check_origins, is_from_afar, is_loopback_host
+from presence_actors.edge.auth.headers import check_origins, is_from_afar, is_loopback_host
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.calls import Api, AskSeats, AskSlice
 from presence_actors.edge.http.commands import new_beat_rates
@@ -47,6 +49,7 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.http_headers import TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
+from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["EdgeServer", "Handler", "Pool", "http_log"]
 
@@ -75,7 +78,7 @@ class Pool(NamedTuple):
 
 
 class EdgeServer:
-    """Serves one gateway's WebSockets, HTTP API and web page.
+    """Serves one gateway's WebSockets, HTTP API and console.
 
     Args:
         driver: Receives the connections.
@@ -90,7 +93,8 @@ class EdgeServer:
         grace_ms: How long an HTTP session outlasts its token.
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
-        ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
+        summarize_zone: Gathers the same for the console.
+        ask_seats: Asks the gateways and workers of the zone, for explanations and consoles.
         ask_slice: Asks a worker for a slice of the online users.
         gateway_urls: Returns the public URLs of the zone's gateways.
         pool: In a pool, the port to listen on as well, while the gateway is ready.
@@ -114,6 +118,7 @@ class EdgeServer:
         grace_ms: int = 20_000,
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
+        summarize_zone: Callable[[], Awaitable[ZoneSummary]] | None = None,
         ask_seats: AskSeats | None = None,
         ask_slice: AskSlice | None = None,
         gateway_urls: Callable[[], Iterable[str]] = tuple,
@@ -143,6 +148,9 @@ class EdgeServer:
             ask_seats=ask_seats,
             ask_slice=ask_slice,
             beat_rates=new_beat_rates(),
+            gateway_urls=gateway_urls,
+            operator_keys=() if status is None else status.keys,
+            summarize_zone=summarize_zone,
         )
         upgrades, rooms = Upgrades(driver, cors, lease_ms=lease_ms), Rooms()
         phoenix = PhoenixEndpoint(driver, upgrades, rooms)
@@ -156,7 +164,7 @@ class EdgeServer:
             broadcasts=Broadcasts(api, cors),
             probes=Probes(api),
             status=status or StatusApi(),
-            pages=Pages(cors.gateway_origins),
+            pages=Pages(cors.gateway_origins, is_open=driver.verifier.is_open),
         )
         self._library = sockets
         self._runner: web.AppRunner | None = None
@@ -298,16 +306,26 @@ class EdgeServer:
             response.headers["Connection"] = "close"
 
     async def _count_refusal(self, request: web.Request, response: web.StreamResponse) -> None:
-        if isinstance(response, ErrorResponse):
-            is_foreign = response.code == "forbidden_origin"
-            origin = request.headers.get("Origin", "") if is_foreign else ""
-            self._driver.refusals.note(response.code, cause=response.cause, origin=origin)
+        if not isinstance(response, ErrorResponse):
+            return
+        # Forgetting a user cannot reach the paths of callers without a namespace.
+        route = request.match_info.route.resource
+        path = request.path if response.bearer else route.canonical if route else ""
+        sent = RefusalSent(
+            bearer=response.bearer,
+            code=response.code,
+            message=response.message,
+            action=response.action,
+            target=response.target,
+            request=path and f"{request.method} {path}",
+            origin=request.headers.get("Origin", ""),
+        )
+        self._driver.refusals.note(sent, cause=response.cause)
 
     def _is_app_server(self, request: web.Request) -> bool:
-        token = bearer(request.headers.get("Authorization"))
         try:
-            return token is not None and bool(self._driver.verifier.verify(token).scopes)
-        except TokenRefused:
+            return bool(self._endpoints.api.identify(request, None).identity.scopes)
+        except (TokenRefused, FrameRefused):
             return False
 
 

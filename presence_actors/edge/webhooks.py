@@ -8,6 +8,7 @@ signature.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import datetime as dt
 import logging
 import re
@@ -32,6 +33,9 @@ _log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 15.0
 _REASON_CHARACTERS: Final = 200
+#: How much of an answer is read, and how long its body may take after its headers.
+_BODY_BYTES: Final = 1_024
+_BODY_S: Final = 0.5
 _OK_FIRST, _OK_END = 200, 300
 _MS_PER_SECOND: Final = 1_000
 #: The longest pause. Otherwise one wrong `Retry-After` could stop notifications for years.
@@ -144,7 +148,8 @@ class WebhookSender:
             async with self._session.post(
                 self._url, data=body, headers=headers, allow_redirects=False
             ) as response:
-                return self._answer_in(response, notify)
+                text = await _start_of(response)
+                return msgspec.structs.replace(self._answer_in(response, notify), text=text)
         except TimeoutError:
             reason = f"no answer within {_TIMEOUT_S:.0f} s"
         except (aiohttp.ClientError, OSError) as error:
@@ -154,18 +159,35 @@ class WebhookSender:
     def _answer_in(
         self, response: aiohttp.ClientResponse, notify: Notify | NotifyGone
     ) -> NoticeAnswered:
-        if _OK_FIRST <= response.status < _OK_END:
-            return NoticeAnswered(notify.shard, notify.id, taken=True)
+        reason = f"status {response.status}"
+        if _is_accepted(response):
+            return NoticeAnswered(notify.shard, notify.id, taken=True, reason=reason)
         pause, wall = response.headers.get("Retry-After", ""), self._clock.now().wall
         is_gone = response.status == HTTPStatus.GONE
         return NoticeAnswered(
             notify.shard,
             notify.id,
             taken=False,
-            reason=f"status {response.status}",
+            reason=reason,
             retry_after_ms=retry_after_ms(pause, wall=wall),
             is_gone=is_gone,
         )
+
+
+def _is_accepted(response: aiohttp.ClientResponse) -> bool:
+    return _OK_FIRST <= response.status < _OK_END
+
+
+async def _start_of(response: aiohttp.ClientResponse) -> str:
+    """Return the start of an answer's body as one line. Only a refusal is worth waiting for."""
+    data = b""
+    with contextlib.suppress(TimeoutError, aiohttp.ClientError, OSError):
+        if _is_accepted(response):
+            data = response.content.read_nowait(_BODY_BYTES)
+        else:
+            async with asyncio.timeout(_BODY_S):
+                data = await response.content.read(_BODY_BYTES)
+    return " ".join(data.decode(errors="replace").split())[:_REASON_CHARACTERS]
 
 
 def retry_after_ms(text: str, *, wall: int) -> int:

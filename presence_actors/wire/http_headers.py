@@ -10,10 +10,20 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["DEADLINE_HEADER", "ISSUED_BEFORE_HEADER", "MADE_HEADER", "TIME_HEADER", "time_in"]
+__all__ = [
+    "COST_HEADER",
+    "DEADLINE_HEADER",
+    "ISSUED_BEFORE_HEADER",
+    "MADE_HEADER",
+    "TIME_HEADER",
+    "time_in",
+]
 
 #: In each response: the gateway's clock, in milliseconds since 1970.
 TIME_HEADER: Final = "Presence-Time"
+#: In a list for the scope `presence:explain`: how many full slices it has read. A console paces
+#: itself by that.
+COST_HEADER: Final = "Presence-Cost"
 #: When the caller stops waiting for the answer, by that clock.
 DEADLINE_HEADER: Final = "Presence-Deadline"
 #: In a repeated command: when it was first made, by that clock.

@@ -22,6 +22,7 @@ from typing import Annotated, Final, Protocol, TypeVar, cast, get_args
 import msgspec
 
 from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
+from presence_actors.core.attempts import Latest, LatestQuestion
 from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
@@ -34,21 +35,26 @@ __all__ = [
     "INQUIRIES_SINCE",
     "INTRODUCED",
     "LAYOUTS_SINCE",
+    "REFUSALS_SUBJECT",
     "ROOMS_SUBJECT",
     "SLICE_SUBJECT",
     "SUBJECT",
     "TRIGGERS_SUBJECT",
     "VERSION",
     "VERSIONS",
+    "WEBHOOKS_SUBJECT",
     "Reporter",
+    "answer_latest_question",
     "answer_question",
     "answer_room_question",
     "answer_slice_question",
     "answer_trigger_question",
     "decode_frame",
+    "decode_latest",
     "decode_report",
     "decode_slice",
     "encode_frame",
+    "encode_latest_question",
     "encode_question",
     "encode_slice_question",
 ]
@@ -181,6 +187,8 @@ _BODY: Final = cast(
 #: The subject of this inquiry on a link.
 SUBJECT: Final = "explain"
 
+_Answer = TypeVar("_Answer")
+
 
 class Reporter(Protocol):
     """A gateway's or a worker's machine."""
@@ -207,10 +215,35 @@ def answer_question(machine: Reporter, question: bytes, now: Now) -> bytes:
 
 def decode_report(answer: bytes | None) -> SeatReport | None:
     """Decode a seat's answer. Return None if it is missing or unreadable."""
+    return _decoded(answer, SeatReport)
+
+
+def _decoded(answer: bytes | None, kind: type[_Answer]) -> _Answer | None:
     try:
-        return None if answer is None else msgspec.msgpack.decode(answer, type=SeatReport)
+        return None if answer is None else msgspec.msgpack.decode(answer, type=kind)
     except (msgspec.DecodeError, ValueError):
         return None
+
+
+# --- the questions that a gateway asks the seats for their latest refusals or webhooks ------------
+
+REFUSALS_SUBJECT: Final = "refusals"
+WEBHOOKS_SUBJECT: Final = "webhooks"
+
+
+def encode_latest_question(question: LatestQuestion) -> bytes:
+    """Encode the question."""
+    return msgspec.msgpack.encode(question)
+
+
+def answer_latest_question(latest: Callable[[LatestQuestion], Latest], question: bytes) -> bytes:
+    """Return a seat's encoded answer."""
+    return msgspec.msgpack.encode(latest(msgspec.msgpack.decode(question, type=LatestQuestion)))
+
+
+def decode_latest(answer: bytes | None) -> Latest | None:
+    """Decode a seat's answer. Return None if it is missing or unreadable."""
+    return _decoded(answer, Latest)
 
 
 # --- the questions that a gateway asks a worker for a slice of a list -----------------------------
@@ -250,7 +283,4 @@ def answer_trigger_question(
 
 def decode_slice(answer: bytes | None, kind: type[_Slice]) -> _Slice | None:
     """Decode a worker's answer. Return None if it is missing or unreadable."""
-    try:
-        return None if answer is None else msgspec.msgpack.decode(answer, type=kind)
-    except (msgspec.DecodeError, ValueError):
-        return None
+    return _decoded(answer, kind)

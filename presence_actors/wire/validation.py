@@ -27,7 +27,7 @@ from presence_actors.core.limits import (
     ID_CHARACTERS_MAX,
     PROFILE_BYTES_MAX,
 )
-from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.errors import PresenceError
 
 __all__ = [
@@ -67,6 +67,7 @@ class FrameRefused(PresenceError):
         message: A human-readable account of what is wrong, where, and what is allowed.
         id: The frame's request id, if it could be read.
         retry_after_ms: The delay after which the same frame may succeed.
+        bearer: The user of a token that is refused only because it has expired.
     """
 
     definite = True
@@ -78,12 +79,14 @@ class FrameRefused(PresenceError):
         id: int | str | None = None,  # noqa: A002  # its name on the wire
         *,
         retry_after_ms: int | None = None,
+        bearer: Identity | None = None,
     ) -> None:
         super().__init__()
         self.code = code
         self.message = message
         self.id = id
         self.retry_after_ms = retry_after_ms
+        self.bearer = bearer
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"

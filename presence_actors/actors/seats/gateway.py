@@ -9,11 +9,12 @@ from functools import partial
 
 import msgspec
 
-from presence_actors.actors.directory import Description, Inspection, LeaseAnswer, Seat
+from presence_actors.actors.directory import Description, Inspection, LeaseAnswer, Seat, is_worker
 from presence_actors.actors.health import metrics
 from presence_actors.actors.health.machine_scrape import MachineScrape
 from presence_actors.actors.health.metrics import Reading
 from presence_actors.actors.health.metrics_server import Address, MetricsServer
+from presence_actors.actors.health.summary import summary_of
 from presence_actors.actors.local.addresses import bracketed, local_host, public_host
 from presence_actors.actors.seats.process import SEATS_SECONDS, HostedSeat, SeatRuntime
 from presence_actors.actors.settings import Settings
@@ -22,6 +23,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ShedRequested
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
+from presence_actors.core.views import ZoneSummary
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -33,7 +35,7 @@ from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.lines import Pseudonyms
 from presence_actors.runtime.timers import Ticker
-from presence_actors.wire.peer import SUBJECT
+from presence_actors.wire.peer import REFUSALS_SUBJECT, WEBHOOKS_SUBJECT, answer_latest_question
 
 
 class HostedGateway(HostedSeat):
@@ -76,6 +78,7 @@ class HostedGateway(HostedSeat):
         )
         process.drive(driver.host, machine.inspect)
         self.serve_inquiries(machine, self.seat_state)
+        process.inquiries.serve(REFUSALS_SUBJECT, partial(answer_latest_question, machine.latest))
         process.health.counters = self._refusals
         process.health.zones = machine.zones
         self._server = EdgeServer(
@@ -90,7 +93,8 @@ class HostedGateway(HostedSeat):
             lease_ms=config.knobs.client_lease_ms,
             grace_ms=config.knobs.grace_connection_ms,
             sockets=config.sockets,
-            ask_seats=self._ask_about_user,
+            summarize_zone=self._summarize_zone,
+            ask_seats=self._ask_seats,
             ask_slice=self._ask_for_slice,
             gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
@@ -206,11 +210,16 @@ class HostedGateway(HostedSeat):
         survey = await self.process.health.survey(timeout_s=timeout_s)
         return [*metrics.of_survey(survey), *self.edge_readings()]
 
-    async def _ask_about_user(self, question: bytes) -> dict[NodeName, bytes | None]:
-        """Ask all seats, since a session or a shard may have been at any of them."""
+    async def _summarize_zone(self) -> ZoneSummary:
+        return summary_of(await self.process.health.survey(timeout_s=SEATS_SECONDS))
+
+    async def _ask_seats(self, subject: str, question: bytes) -> dict[NodeName, bytes | None]:
+        """Ask all seats that have the subject. A user may have been at any of them."""
         names = sorted({name_of(self.process.node), *self.directory().seat_names()})
+        if subject in (REFUSALS_SUBJECT, WEBHOOKS_SUBJECT):
+            names = [name for name in names if is_worker(name) == (subject == WEBHOOKS_SUBJECT)]
         return await self.process.inquiries.ask_all(
-            names, SUBJECT, question, timeout_s=SEATS_SECONDS
+            names, subject, question, timeout_s=SEATS_SECONDS
         )
 
     async def _ask_for_slice(self, worker: NodeName, subject: str, question: bytes) -> bytes | None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -51,6 +52,8 @@ from presence_actors.wire.peer import (
     ROOMS_SUBJECT,
     SLICE_SUBJECT,
     TRIGGERS_SUBJECT,
+    WEBHOOKS_SUBJECT,
+    answer_latest_question,
     answer_room_question,
     answer_slice_question,
     answer_trigger_question,
@@ -103,6 +106,7 @@ class HostedWorker(HostedSeat):
         process.inquiries.serve(SLICE_SUBJECT, self._tell_slice)
         process.inquiries.serve(ROOMS_SUBJECT, self._tell_rooms)
         process.inquiries.serve(TRIGGERS_SUBJECT, self._tell_triggers)
+        process.inquiries.serve(WEBHOOKS_SUBJECT, partial(answer_latest_question, machine.latest))
         self._settings = settings
         self._machine = machine
         self._host = host

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -24,10 +24,11 @@ from presence_actors.cli.act.gateways import (
 )
 from presence_actors.cli.output import console, print_json
 from presence_actors.cli.quantities import parse_end, parse_or_warn
+from presence_actors.core.grants import Scope
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.client import Event, EventStream
+    from presence_actors.client import Event
 
 _out = console()
 
@@ -47,7 +48,7 @@ def watch(  # noqa: PLR0913  # each is an option
     *,
     url: Url = None,
     token: Token = None,
-    me: Annotated[str, typer.Option("--as", help="User to connect as.")] = "viewer",
+    me: Annotated[str, typer.Option("--as", help="User whose blocks apply.")] = "viewer",
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
@@ -56,23 +57,21 @@ def watch(  # noqa: PLR0913  # each is an option
         bool, typer.Option("--json", help="Print one line of JSON per event.")
     ] = False,
 ) -> None:
-    """Show the status of users, then every change."""
+    """Show the status of users, then every change. Watching makes nobody online."""
     seconds = _seconds(duration)
     gateways = find_gateways(url, key_file, zone)
-    bearer = token or token_factory(me, gateways.key, namespace)
+    bearer = token or token_factory(me, gateways.key, namespace, [Scope.READ])
 
     async def run() -> None:
         from presence_actors.cli.act.rendering import event_fields, statuses_table
+        from presence_actors.cli.act.watching import watching
 
-        async with connected(gateways.urls, bearer) as client:
-            events = client.events()
-            watched = await client.watch(users)
-            events.clear()
+        async with watching(gateways.urls, bearer, users) as (statuses, events):
             if as_json:
-                for status in watched.statuses.values():
+                for status in statuses:
                     print_json(event_fields(status))
             else:
-                _out.print(statuses_table(watched.statuses))
+                _out.print(statuses_table({status.user: status for status in statuses}))
             await _print_events(events, seconds, as_json=as_json)
 
     _run(run())
@@ -195,7 +194,7 @@ def who(
 
 
 async def _print_events(
-    events: EventStream[Event], seconds: float | None, *, as_json: bool = False
+    events: AsyncIterator[Event], seconds: float | None, *, as_json: bool = False
 ) -> None:
     """Print each event until the time is up."""
     from presence_actors.cli.act.rendering import clock, event_fields, line_of

@@ -42,7 +42,7 @@ def explain(
     namespace: Namespace = "default",
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Say why a user has her status or has left a room: sessions, triggers and last transitions."""
+    """Say why a user has her status or has left a room: sessions, triggers, refusals and more."""
     from presence_actors.cli.act.rendering import explanation_lines
     from presence_actors.signing.tokens import mint
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ import typer
 from presence_actors.cli.cluster_access import attached_to, state_folder_of
 from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.cli.options.table import read_secret
+from presence_actors.core.grants import Scope
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
 
@@ -42,6 +43,8 @@ __all__ = [
     "get_from_any",
     "get_topic",
     "mint_token",
+    "names_gateways",
+    "no_gateway",
     "token_factory",
 ]
 
@@ -49,7 +52,7 @@ KEY_VARIABLE: Final = "PRESENCE_JWT_KEY"
 URL_VARIABLE: Final = "PRESENCE_URL"
 _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 #: How long a command tries to reach a gateway.
-_CONNECT_S: Final = 3.0
+CONNECT_S: Final = 3.0
 #: How long a command waits for a gateway that asks other processes in turn.
 _ANSWER_S: Final = 5.0
 
@@ -122,6 +125,11 @@ def find_key(
     return _state_folder(zone).read_client_key()
 
 
+def names_gateways(url: list[str] | None) -> bool:
+    """Return whether the options or the environment name gateways, which may be of any cluster."""
+    return bool(url or _environment_urls(None))
+
+
 def _environment_urls(zone: str | None) -> list[str]:
     """Return the gateway URLs from the environment, unless a zone is given."""
     return os.environ.get(URL_VARIABLE, "").split() if zone is None else []
@@ -149,17 +157,21 @@ def _query_urls(zone: str) -> list[str]:
         return cluster.gateway_urls
 
 
-def mint_token(user: str, key: bytes | None, namespace: str) -> str:
+def mint_token(user: str, key: bytes | None, namespace: str, scopes: Sequence[Scope] = ()) -> str:
     """Return a token for a user that opens all rooms and users, also at a closed gateway."""
     from presence_actors.signing.tokens import mint
 
     everything = None if key is None else ["*"]
-    return mint(user, key=key, namespace=namespace, join=everything, users=everything)
+    return mint(
+        user, key=key, namespace=namespace, join=everything, users=everything, scopes=scopes
+    )
 
 
-def token_factory(user: str, key: bytes | None, namespace: str) -> Callable[[], str]:
+def token_factory(
+    user: str, key: bytes | None, namespace: str, scopes: Sequence[Scope] = ()
+) -> Callable[[], str]:
     """Return a function that mints fresh tokens for a user. Raise at once if minting fails."""
-    make = partial(mint_token, user, key, namespace)
+    make = partial(mint_token, user, key, namespace, scopes)
     make()
     return make
 
@@ -187,11 +199,11 @@ async def connected(
     """
     from presence_actors.client import connect
 
-    client = connect(urls, bearer, device=device, status=status, timeout_s=_CONNECT_S)
+    client = connect(urls, bearer, device=device, status=status, timeout_s=CONNECT_S)
     try:
         await client.open()
     except Unavailable as error:
-        raise _no_gateway(urls, error.what) from error
+        raise no_gateway(urls, error.what) from error
     try:
         yield client
     finally:
@@ -212,7 +224,7 @@ def get_topic(url: str, room: str, bearer: str | None, *, page: str | None) -> b
         raise UsageError(refused.message) from refused
     # A room name may contain any character, including those with a special meaning in URLs.
     path = f"/v1/topics/{quote(topic, safe='')}"
-    return _get(url, path, {} if page is None else {"page": page}, bearer, _CONNECT_S)
+    return _get(url, path, {} if page is None else {"page": page}, bearer, CONNECT_S)
 
 
 def get_from_any(urls: list[str], path: str, query: dict[str, str], bearer: str) -> bytes:
@@ -238,7 +250,7 @@ def _get(url: str, path: str, query: dict[str, str], bearer: str | None, wait_s:
     try:
         status, body = get(url, f"{path}?{urlencode(query)}", bearer, silence_s=wait_s)
     except OSError as error:
-        raise _no_gateway([url], str(error)) from error
+        raise no_gateway([url], str(error)) from error
     except ValueError as error:
         raise UsageError("the token or a name has a character that HTTP cannot carry") from error
     if status != 200:  # noqa: PLR2004  # OK
@@ -255,7 +267,8 @@ def _http_error(url: str, status: int, body: bytes) -> PresenceError:
     return UsageError(text) if status in (400, 401, 403) else PresenceError(text)
 
 
-def _no_gateway(urls: list[str], reason: str) -> PresenceError:
+def no_gateway(urls: list[str], reason: str) -> PresenceError:
+    """Return the error for gateways that do not answer."""
     return PresenceError(
         f"no gateway answers at {', '.join(urls)} ({reason}); start one with: presence up, "
         "or presence serve"

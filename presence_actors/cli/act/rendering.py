@@ -28,6 +28,7 @@ from presence_actors.client import (
     Update,
     View,
 )
+from presence_actors.core.attempts import Refusal, Webhook
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
 from presence_actors.core.shared.triggers import Outcome
@@ -166,7 +167,7 @@ def _status_parts(status: Status) -> list[str]:
 
 
 def explanation_lines(explanation: Explanation) -> list[str]:
-    """Return the lines to print: the verdict, the sessions, the triggers and the history."""
+    """Return the lines to print: from the verdict to the history."""
     entries, transitions = explanation.entries, explanation.transitions
     lines = [
         *_verdict(explanation),
@@ -176,6 +177,8 @@ def explanation_lines(explanation: Explanation) -> list[str]:
         *(line for entry in entries for line in _entry(entry, explanation.at)),
         "",
         *_triggers(explanation),
+        *_section("Refusals, oldest first:", map(_refusal, reversed(explanation.refusals))),
+        *_section("Webhooks, oldest first:", map(_webhook, reversed(explanation.webhooks))),
         "Transitions, oldest first:" if transitions else "Transitions: none recorded",
         *_aligned([_transition(one) for one in transitions]),
         "",
@@ -291,6 +294,26 @@ def _triggers(explanation: Explanation) -> Iterator[str]:
             facts.append("not seen there since it was set")
         yield f"    {'; '.join(facts)}"
     yield ""
+
+
+def _section(title: str, rows: Iterable[tuple[str, ...]]) -> list[str]:
+    lines = [*_aligned([*rows])]
+    return lines and [title, *lines, ""]
+
+
+def _refusal(refusal: Refusal) -> tuple[str, ...]:
+    request = f"{refusal.request}: " if refusal.request else ""
+    repeats = f" ({refusal.count} times since {clock(refusal.first_at)})" * (refusal.count > 1)
+    return clock(refusal.at), refusal.gateway, refusal.code, request + refusal.message + repeats
+
+
+def _webhook(webhook: Webhook) -> tuple[str, ...]:
+    what = f"{webhook.status}, number {webhook.number}"
+    outcome = "accepted" if webhook.accepted else "failed"
+    if webhook.attempts > 1:
+        outcome += f" at attempt {webhook.attempts}"
+    subject = what if webhook.trigger is None else f"trigger {webhook.trigger}"
+    return clock(webhook.at), subject, f"{outcome}; {webhook.answer}"
 
 
 def _transition(transition: Transition) -> tuple[str, ...]:

@@ -30,14 +30,11 @@ from presence_actors.actors.local.state_folder import (
     StateFolder,
     command_for,
     not_running,
-    parse_secret,
 )
-from presence_actors.cli.cluster_access import attach, state_folder_of
-from presence_actors.cli.options.table import read_secret
+from presence_actors.cli.cluster_access import attach, cluster_secret_keys, state_folder_of
 from presence_actors.cli.output import clean, warn
 from presence_actors.edge.auth.headers import operator_token
 from presence_actors.errors import Unavailable, UsageError
-from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gateway_urls import base_url, get
 from presence_actors.runtime.http_proxy import bypass_proxy
@@ -128,17 +125,13 @@ def merge(surveys: Sequence[Survey]) -> Survey:
 
 
 def _token(folder: StateFolder, secret_file: Path | None) -> str:
-    if secret_file is not None:
-        secret = parse_secret(read_secret(secret_file, "secret-file"), str(secret_file))
-    elif (folder.path / LINK_SECRET_FILE).exists():
-        secret = parse_secret(folder.read_link_secret(), str(folder.path / LINK_SECRET_FILE))
-    else:
+    if not (keys := cluster_secret_keys(folder, secret_file)):
         raise UsageError(
             "gateways give their status only to holders of the cluster secret",
             remedy=f"copy {LINK_SECRET_FILE} from the cluster's state folder, and pass it with "
             "--secret-file",
         )
-    return operator_token(ClusterSecret.decode(secret).keys)
+    return operator_token(keys)
 
 
 def _ask_gateways(

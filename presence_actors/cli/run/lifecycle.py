@@ -204,7 +204,9 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
     config, urls = cluster.config, cluster.gateway_urls
     say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
     if urls and not (has_key or config.jwt_public_keys or config.idp):
-        say(f"open to all users of this machine; web page: http{urls[0].removeprefix('ws')}/")
+        say(f"open to all users of this machine; console: http{urls[0].removeprefix('ws')}/")
+    elif urls:
+        say(f"for a link to the console, run: {command_for(config.zone, 'console')}")
     if urls and is_wildcard(config.host) and not config.public_url:
         if any(is_loopback_host(url.partition("//")[2]) for url in urls):
             warn("found no address that other machines can reach; set one with --public-url")

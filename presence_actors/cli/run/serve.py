@@ -189,6 +189,8 @@ async def _run(zone: "OneProcessZone", settings: "Settings", *, as_json: bool, s
 
 
 def _announce(zone: "OneProcessZone", settings: "Settings", *, as_json: bool) -> None:
+    from presence_actors.actors.local.state_folder import command_for
+
     config, urls, metrics = settings.config, zone.urls, zone.metrics_urls
     page = "http" + urls[0].removeprefix("ws")
     if as_json:
@@ -196,7 +198,9 @@ def _announce(zone: "OneProcessZone", settings: "Settings", *, as_json: bool) ->
         return
     say(f"serving at {', '.join(urls)}; stop with Ctrl-C")
     if not (settings.token_key or config.jwt_public_keys or config.idp):
-        say(f"open to all users of this machine; web page: {page}/")
+        say(f"open to all users of this machine; console: {page}/")
+    elif config.port:
+        say(f"for a link to the console, run: {command_for(config.zone, 'console')}")
     say(f"records: {settings.data_folder or 'in memory only'}")
     if metrics:
         say(f"metrics: {', '.join(metrics)}")

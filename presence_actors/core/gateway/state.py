@@ -8,6 +8,7 @@ from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.contract import Rng
 from presence_actors.core.gateway.access.credentials import Revocations
 from presence_actors.core.gateway.access.quotas import UserQuotas
+from presence_actors.core.gateway.access.refusal_log import RefusalLog
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import SessionTable
@@ -50,6 +51,7 @@ class GatewayState(Context):
         self.pending_acks = PendingAcks()
         self.subscriptions = Subscriptions(self, self.upstreams)
         self.revocations = Revocations(self, self.upstreams, self.subscriptions.markers)
+        self.refusal_log = RefusalLog(self, self.subscriptions.markers)
         self.quotas = UserQuotas(self, limits)
         #: Handlers look sessions up in this table, and change them through `registry`.
         self.sessions = SessionTable(node)

@@ -85,9 +85,9 @@ class Lanes:
         self._lanes: dict[_LaneName, _Lane] = {}
         #: When to look at each lane again. One that waits for an answer is not listed.
         self._due: LeaseTable[_LaneName] = LeaseTable()
-        #: {id: its lane, and whether it is a retry}. A request keeps its place until it is answered
-        #: or times out, even if its trigger is cancelled or its shard moves away.
-        self._requests: dict[str, tuple[_LaneName, bool]] = {}
+        #: {id: its lane, whether it is a retry, and its webhook}. A request keeps its place until
+        #: it is answered or times out, even if its trigger is cancelled or its shard moves away.
+        self._requests: dict[str, tuple[_LaneName, bool, Notify | NotifyGone]] = {}
         self._timeouts: LeaseTable[str] = LeaseTable()
         self._started: list[Notify | NotifyGone] = []
         #: The end of a pause that the receiver has requested.
@@ -129,11 +129,16 @@ class Lanes:
         if is_retry:
             lane.retrying += 1
             lane.in_a_row, lane.retried_at = lane.in_a_row + 1, now
-        self._requests[notify.id] = name, is_retry
+        self._requests[notify.id] = name, is_retry, notify
         self._timeouts.renew(notify.id, Instant(now + NOTIFICATION_ANSWER_MS_MAX))
         self._started.append(notify)
 
     # For the worker.
+
+    def answered_by(self, answer: NoticeAnswered) -> Notify | NotifyGone | None:
+        """Return the webhook of an answer, if its request is still under way."""
+        request = self._requests.get(answer.id)
+        return None if request is None else request[2]
 
     def is_running_low(self, answer: NoticeAnswered) -> bool:
         """Return whether an answer leaves half of its lane free. Turns cost less in batches."""
@@ -188,7 +193,7 @@ class Lanes:
         """Free the place of a request, and return its lane if it had one."""
         if request not in self._requests:
             return None
-        name, is_retry = self._requests.pop(request)
+        name, is_retry, _ = self._requests.pop(request)
         self._timeouts.release(request)
         self._due.renew(name, now)
         lane = self._lanes[name]

@@ -16,17 +16,19 @@ from crdt import Row, epoch_resume
 from crdt.hlc import stamp_wall
 from presence_actors.core.epochs import is_same_resume, made_at, shown_time
 from presence_actors.core.explanation import Cause, Recorded, SeatReport
-from presence_actors.core.ids import NodeId, Topic, started_wall
+from presence_actors.core.ids import NodeId, Topic, name_of, started_wall
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.store import MergeResult
+from presence_actors.core.replica.webhook_log import WebhookLog
 from presence_actors.core.replica.webhooks.user_rows import ACCEPTED, DISPUTED
-from presence_actors.core.shared.rules import Markers, is_marker, is_rule
+from presence_actors.core.shared.rules import Markers, is_rule
 from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
     LeaveReason,
+    NotifiedValue,
     decode_end,
     decode_entry,
     decode_intent,
@@ -51,12 +53,13 @@ class RowHistory:
         #: A copy of the replicas' markers, since the ring outlives a replica whose shard moves.
         self._markers = Markers()
         self._ring = TransitionRing(self._markers, WallMs(started_wall(node)))
+        self.webhooks = WebhookLog(name_of(node), self._markers)
 
     def note_markers(self, records: Iterable[Row]) -> None:
         """Take the markers among durable records, and erase their users' transitions."""
-        for row in filter(is_marker, records):
-            if self._markers.add(row):
-                self._ring.note_marker()
+        for namespace in self._markers.add_all(records):
+            self._ring.note_marker()
+            self.webhooks.erase_forgotten(namespace)
 
     def note(self, which: int, result: MergeResult, now: Now, *, is_synced: bool) -> None:
         """Record the transitions among the changes of a replica's map."""
@@ -69,10 +72,14 @@ class RowHistory:
                 self._note_entry(row, previous if previous and previous.status else None, now)
 
     def report(self, topic: Topic) -> SeatReport:
-        """Return the transitions of the user with this topic."""
-        ring = self._ring
+        """Return the transitions and the webhooks of the user with this topic."""
+        ring, (namespace, _, user) = self._ring, topic.partition("/user:")
         return SeatReport(
-            node=self._node, since=ring.since, is_full=ring.is_full, transitions=ring.latest(topic)
+            node=self._node,
+            since=ring.since,
+            is_full=ring.is_full,
+            transitions=ring.latest(topic),
+            webhooks=self.webhooks.of_user(namespace, user),
         )
 
     def deadline(self) -> Instant | None:
@@ -90,15 +97,24 @@ class RowHistory:
         if row.key[2] == NOTIFIED_KEY:
             notified = decode_notified(row.value)
             if notified.state != DISPUTED and (previous is None or previous.epoch != row.epoch):
-                cause = Cause.WEBHOOK_DONE if notified.state == ACCEPTED else Cause.WEBHOOK_SENT
-                detail = f"{notified.status}, number {epoch_resume(row.epoch)}"
-                self._add(row, Recorded(WallMs(stamp_wall(row.stamp)), cause, detail=detail), now)
+                self._add(row, self._of_webhook(row, notified), now)
         elif previous is None or made_at(previous) != made_at(row):
             intent = decode_intent(row.value)
             cause = Cause.INTENT_SET if intent.status else Cause.INTENT_CLEARED
             self._add(
                 row, Recorded(shown_time(row), cause, detail=intent.status, until=intent.until), now
             )
+
+    def _of_webhook(self, row: Row, notified: NotifiedValue) -> Recorded:
+        """Return the transition for a webhook's record. Only its writer knows how it has ended."""
+        at, number = WallMs(stamp_wall(row.stamp)), epoch_resume(row.epoch)
+        detail, outcome = f"{notified.status}, number {number}", ""
+        if notified.state != ACCEPTED:
+            return Recorded(at, Cause.WEBHOOK_SENT, detail=detail)
+        if row.origin == str(self._node):
+            has_failed = self.webhooks.has_failed(row.key[0].partition("/")[0], row.key[1], number)
+            outcome = "given up" if has_failed else "accepted"
+        return Recorded(at, Cause.WEBHOOK_DONE, detail=detail, outcome=outcome)
 
     def _note_entry(self, row: Row, previous: Row | None, now: Now) -> None:
         """Record how a row differs from the live version that it replaces, if any."""

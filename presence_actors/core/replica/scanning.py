@@ -13,7 +13,14 @@ from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import NodeId, UserId, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Memory, Reach
-from presence_actors.core.online import Occupant, RoomQuestion, RoomSlice, Slice, SliceQuestion
+from presence_actors.core.online import (
+    Occupant,
+    RoomQuestion,
+    RoomSlice,
+    Slice,
+    SliceQuestion,
+    matches,
+)
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.values import INTENT_KEY, entry_intent, overdue_since
@@ -35,7 +42,9 @@ def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs)
         start = store.presence.columns.hasher.topic_word(prefix + question.after) + 1
     topics, following = _topics_from(store.presence, start)
     users = []
-    for topic in (one for one in topics if one.startswith(prefix)):
+    for topic in topics:
+        if not (topic.startswith(prefix) and matches(topic[len(prefix) :], question.search)):
+            continue
         user, entries = UserId(topic.removeprefix(prefix)), store.presence.topic_rows(topic)
         # A user may have thousands of blocks among the records, and only the intent counts here.
         intent = store.durable.get((topic, user, INTENT_KEY))
@@ -64,7 +73,9 @@ def scan_rooms(store: ShardStore, reach: Reach, question: RoomQuestion) -> RoomS
     rooms: dict[str, list[Occupant]] = {}
     for row in entries:
         topic, user, _ = row.key
-        is_wanted = topic.startswith(namespace + question.prefix)
+        is_wanted = topic.startswith(namespace + question.prefix) and matches(
+            topic, question.search
+        )
         if is_wanted and entry_intent(row.status) != IntentStatus.INVISIBLE:
             # The earliest doubt decides whether the gateway can know the user's intent.
             since = min(_doubts(reach, row), default=None)

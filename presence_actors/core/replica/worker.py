@@ -32,6 +32,7 @@ import msgspec
 
 from crdt import KeyHasher, VersionVector
 from presence_actors.config import Knobs
+from presence_actors.core.attempts import Latest, LatestQuestion
 from presence_actors.core.detours import Detours
 from presence_actors.core.effects import (
     RestoreResult,
@@ -246,6 +247,10 @@ class WorkerMachine:
         triggers = [found for one in followed for found in one.explain(topic)]
         return msgspec.structs.replace(self._history.report(topic), triggers=triggers)
 
+    def latest(self, question: LatestQuestion) -> Latest:
+        """Return the latest webhooks."""
+        return Latest(webhooks=self._history.webhooks.latest(question), has_receiver=self._notifies)
+
     def triggers(self, question: TriggerQuestion) -> TriggerSlice:
         """Return a slice of a shard's armed triggers. A zone without a webhook has none."""
         replica = self._replicas.get(question.shard)
@@ -304,6 +309,8 @@ class WorkerMachine:
         # After a stall, the replicas must first find out that their news is old.
         is_late = self._due is not None and now - self._due >= self._knobs.stall_ms
         is_wanted = self._lanes.is_running_low(answer)
+        if (notify := self._lanes.answered_by(answer)) is not None:
+            self._history.webhooks.note(notify, answer, self._now.wall)
         if answer.shard in self._replicas:
             self._dispatch(answer.shard, answer)
         else:

@@ -463,6 +463,11 @@ class Markers:
             heapq.heappush(self._ends, (value.ends, at, namespace, kind))
         return is_new
 
+    def add_all(self, records: Iterable[Row]) -> list[str]:
+        """Store the markers among durable records, and return the namespaces that gained one."""
+        new = [row for row in records if is_marker(row) and self.add(row)]
+        return [*dict.fromkeys(row.key[0].partition("/")[0] for row in new)]
+
     def drop_ended(self, wall: WallMs) -> None:
         """Drop the markers that have been kept long enough."""
         while self._ends and self._ends[0][0] <= wall:

@@ -37,13 +37,15 @@ _EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
 class TokenRefused(PresenceError):
     """Raised for an invalid token. `code` and `message` are safe to send to any client.
 
-    With the code `unavailable`, the same token may be accepted later.
+    With the code `unavailable`, the same token may be accepted later. `bearer` is the user of a
+    token whose only fault is that it has expired.
     """
 
     definite = True
 
-    def __init__(self, code: ErrorCode, message: str) -> None:
+    def __init__(self, code: ErrorCode, message: str, bearer: Identity | None = None) -> None:
         super().__init__()
+        self.bearer = bearer
         self.code = code
         self.message = message
 
@@ -77,12 +79,22 @@ class Claims(PermissionClaims, frozen=True):
         audience_claim: str = "aud",
     ) -> None:
         """Check that the claims hold here and now. Without `issuers`, any issuer is accepted."""
-        now = time.time()
         if self.exp > _EXPIRY_S_MAX or self.iat > _EXPIRY_S_MAX:
             raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
-        if self.exp <= now:
-            raise TokenRefused(ErrorCode.TOKEN_EXPIRED, f"the {kind} has expired; get a new one")
-        if max(self.iat, self.nbf) > now + ISSUER_AHEAD_MS_MAX / 1_000:
+        if self.exp <= time.time():
+            bearer = None
+            with contextlib.suppress(ValueError, FrameRefused):
+                self._check_others(audiences, issuers, audience_claim)
+                user = UserId(identifier(self.sub, what="sub"))
+                bearer = Identity(Namespace(self.ns), user, issued=_wall(self.iat))
+            error = f"the {kind} has expired; get a new one"
+            raise TokenRefused(ErrorCode.TOKEN_EXPIRED, error, bearer)
+        self._check_others(audiences, issuers, audience_claim)
+
+    def _check_others(
+        self, audiences: Sequence[str], issuers: Sequence[str], audience_claim: str
+    ) -> None:
+        if max(self.iat, self.nbf) > time.time() + ISSUER_AHEAD_MS_MAX / 1_000:
             raise ValueError("iat or nbf is in the future: check the issuer's clock")
         claimed = [self.aud] if isinstance(self.aud, str) else self.aud
         audience = next((one for one in audiences if one in claimed), None)

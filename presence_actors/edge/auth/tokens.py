@@ -2,8 +2,8 @@
 
 Each configured key has one algorithm. A token can only select among these keys; headers that point
 to other keys (``jku``, ``x5u``, ``jwk``) are ignored (RFC 8725). Until the signature is verified,
-every final refusal but that of the size has the same message, so a forger learns nothing. After
-that the refusal names the invalid claim.
+every final refusal of a JWT but that of its size has the same message, so a forger learns nothing.
+After that the refusal names the invalid claim.
 
 Without any key the gateway is *open*: ``dev:NAME`` authenticates as any user, and
 ``dev-server:NAME`` as an app server with every scope. An open gateway serves loopback only.
@@ -72,6 +72,11 @@ _OPEN: Final = (
     'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
     "start it with a key to use signed tokens"
+)
+#: It fits the 123 bytes of a WebSocket's reason for closing.
+_NOT_OPEN: Final = (
+    "this is a token for development, as from a kit without a key; give the backend the key of "
+    "this gateway"
 )
 #: Permits verified per second and connection. Beyond: `rate_limited`.
 PERMITS_PER_SECOND_MAX: Final = 500
@@ -217,6 +222,8 @@ class TokenVerifier:
     def _identity(self, token: str) -> Identity:
         if self.is_open:
             return _open_identity(token)
+        if token.startswith((OPEN_PREFIX, OPEN_SERVER_PREFIX)):
+            raise TokenRefused(ErrorCode.UNAUTHORIZED, _NOT_OPEN)
         payload, provider = self._verified(token, "token", TOKEN_CHARACTERS_MAX, self._provider)
         with naming_the_claim("token"):
             payload = _mended(payload)

@@ -168,6 +168,8 @@ class Client:
     authorization: str | None = None
     #: The identity, if the token was verified before the first frame.
     identity: Identity | None = None
+    #: The user to list its refusals under: that of the last token with the right signature.
+    bearer: Identity | None = None
     bad_frames: int = 0
     #: The number of frames that wait for the next batch.
     batched: int = 0
@@ -198,6 +200,7 @@ class Client:
 
     def __post_init__(self) -> None:
         self.pending = self.identity is None
+        self.bearer = self.identity
 
     @property
     def codec(self) -> Adapter:

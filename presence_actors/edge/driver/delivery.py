@@ -174,7 +174,7 @@ class Delivery:
         if client.closing:
             return
         if isinstance(message, Err):
-            self._refusals.note(message.code)
+            self._refusals.note_error(message, client.bearer)
         if client.dialog is not None:
             self._apply_turn(client, client.dialog.on_message(message))
         else:
@@ -183,8 +183,10 @@ class Delivery:
 
     def write_turn(self, client: Client, turn: Turn) -> None:
         """Send the frames of a dialog's turn."""
-        if turn.refused is not None:
-            self._refusals.note(turn.refused)
+        client.bearer = turn.identity or client.bearer
+        if (refused := turn.refused) is not None:
+            err = Err(code=refused.code, message=refused.message)
+            self._refusals.note_error(err, refused.bearer or client.bearer)
         for frame in turn.frames:
             self.buffer(client, frame, binary=turn.binary)
 

@@ -183,7 +183,7 @@ class GatewayDriver:
         self.fair_queue.holds_handshakes = self.admission.is_saturated
         self._heartbeats = _HeartbeatBatch(self.host.post, self.counts)
         self.host.before_deadline = self._heartbeats.flush
-        self.refusals = Refusals()
+        self.refusals = Refusals(self.host.post)
         self._delivery = Delivery(
             self._clients,
             limits=lambda: self.limits,
@@ -356,7 +356,7 @@ class GatewayDriver:
     ) -> ConnectionId:
         """Add a receive-only stream, subscribed to `sub`."""
         client = Client(ConnectionId(next(self._ids)), conn, adapter=adapter, address=address)
-        client.pending, client.registered = False, True
+        client.pending, client.registered, client.bearer = False, True, identity
         self._add(client)
         self.host.post(ClientConnected(client.id, identity, watches_only=True))
         for permit in permits:
@@ -511,12 +511,14 @@ class GatewayDriver:
         try:
             identity = self.verifier.verify(token)
         except TokenRefused as refused:
+            client.bearer = client.bearer or refused.bearer
             refuse = self._delivery.write if client.registered else self._fail
             refuse(client, Err(code=refused.code, message=refused.message))
             return
         if client.registered:
             self.host.post(TokenRenewed(client.id, identity))
             return
+        client.bearer = identity
         self._unauthenticated.settle(client)
         client.awaits_admission = True
         self.admission.enter(
@@ -600,7 +602,7 @@ class GatewayDriver:
     def _sign_out(self, client: Client) -> None:
         """End a guest's session, and count its connection as unauthenticated again."""
         self._report_disconnect(client, orderly=True)
-        client.pending, client.address = True, client.limited_address
+        client.pending, client.address, client.bearer = True, client.limited_address, None
         self._unauthenticated.note(client)
         self._await_introduction(client)
 

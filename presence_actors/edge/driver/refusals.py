@@ -1,13 +1,15 @@
-"""Counts and logs the errors that a gateway sends to its clients."""
+"""Counts and logs the errors that a gateway sends to its clients, and reports them for consoles."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Callable
 from typing import Final
 
-from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.core.events import RefusalSent
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
 __all__ = ["Refusals"]
 
@@ -23,25 +25,39 @@ _ORIGIN_CHARACTERS: Final = 100
 class Refusals:
     """Counts error frames and HTTP error responses by their code, and logs each kind.
 
-    The log never gets an error's message, which may quote a user's id or a token.
+    The log never gets an error's message, which may quote a user's id or a token. `post` passes
+    the whole refusal to the machine, which keeps the latest.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, post: Callable[[RefusalSent], None]) -> None:
+        self._post = post
         #: The protocol's codes start at 0. Otherwise Prometheus would miss their first increase.
         self.counts: Counter[str] = Counter({code.value: 0 for code in ErrorCode})
         #: {(code, cause) that has had a line recently: (refusals since then, the latest origin)}
         self._unlogged: dict[tuple[str, str], tuple[int, str]] = {}
 
-    def note(self, code: str, *, cause: str = "", origin: str = "") -> None:
-        """Count and log a refusal.
+    def note(self, sent: RefusalSent, *, cause: str = "") -> None:
+        """Count, log and report a refusal.
 
         Args:
-            code: One of the gateway's own codes, and never a client's text.
+            sent: Its code is one of the gateway's own, and never a client's text.
             cause: One of a few fixed texts that tell refusals with this code apart.
-            origin: The web origin, if that was refused.
         """
-        self.counts[code] += 1
-        self.log(code, cause=cause, origin=origin)
+        self.counts[sent.code] += 1
+        self.log(sent.code, cause=cause, origin=sent.origin * (sent.code == "forbidden_origin"))
+        if sent.code not in _HARMLESS:
+            self._post(sent)
+
+    def note_error(self, err: Err, bearer: Identity | None, *, cause: str = "") -> None:
+        """Like `note`, for an error of the protocol."""
+        sent = RefusalSent(
+            bearer=bearer,
+            code=err.code,
+            message=err.message,
+            action=err.action or "",
+            target=err.topic or "",
+        )
+        self.note(sent, cause=cause)
 
     def log(self, code: str, *, cause: str = "", origin: str = "") -> None:
         """Log the first refusal of a kind at once, and then the count of each minute."""

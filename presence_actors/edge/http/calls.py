@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 import msgspec
@@ -25,8 +26,10 @@ from presence_actors.core.grants import Permit, Scope
 from presence_actors.core.ids import NodeName, UserId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.shared.rate_limits import RateLimiter
+from presence_actors.core.views import ZoneSummary
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE, TokenRefused
+from presence_actors.edge.auth.console_tokens import CONSOLE_PREFIX, verify_console_token
 from presence_actors.edge.auth.headers import bearer
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.responses import refusal
@@ -75,8 +78,11 @@ _RETRY_MS: Final = 1_000
 _REQUEST_WORK: Final = 5
 _BYTES_PER_NAME: Final = 64
 
-#: Sends a question to every gateway and worker of the zone. A silent one's answer is None.
-AskSeats = Callable[[bytes], Awaitable[Mapping[NodeName, bytes | None]]]
+#: Questions on one subject to the whole zone that are under way at one gateway. Beyond: 503.
+_QUESTIONS_MAX: Final = 4
+
+#: Sends a question to the zone's seats that have its subject. A silent one's answer is None.
+AskSeats = Callable[[str, bytes], Awaitable[Mapping[NodeName, bytes | None]]]
 #: Asks one worker for a slice of a list, on that list's subject. None stands for no answer.
 AskSlice = Callable[[NodeName, str, bytes], Awaitable[bytes | None]]
 _Body = TypeVar("_Body", bound=msgspec.Struct)
@@ -113,8 +119,12 @@ class Api:
     ask_slice: AskSlice | None
     #: Limits the requests of each user's HTTP sessions.
     beat_rates: RateLimiter
-    explanations_pending: int = 0
+    gateway_urls: Callable[[], Iterable[str]] = tuple
+    #: The keys of the cluster secret.
+    operator_keys: Sequence[bytes] = ()
+    summarize_zone: Callable[[], Awaitable[ZoneSummary]] | None = None
     walks: int = 0
+    _questions: Counter[str] = field(default_factory=Counter)
 
     async def serve(
         self,
@@ -124,44 +134,57 @@ class Api:
         request: web.Request,
         *,
         or_own: bool,
+        or_scope: Scope | None,
         work: int,
     ) -> web.StreamResponse:
         """Authorize a request, allow only `parameters` unless that is None, and run the handler."""
+        call = None
         try:
-            call = self.authorize(request, scope, or_own=or_own)
+            call = self.identify(request, scope)
+            call.authorize(scope, or_own=or_own, or_scope=or_scope)
             if parameters is not None:
                 only(request.query, known=parameters)
             async with call.turn(work):
                 return await handler(call)
         except REFUSALS as error:
-            return refusal_of(error)
+            return refusal_of(error, call)
 
-    def authorize(self, request: web.Request, scope: Scope | None, *, or_own: bool = False) -> Call:
-        """Verify the token of a request, and that it has `scope` unless that is None.
+    def identify(self, request: web.Request, scope: Scope | None) -> Call:
+        """Verify the token of a request for a route with this scope.
 
-        `Scope.READ` is required only with `reads_need_scope`, and an open gateway requires no token
-        for it. All other calls need a token even there. That keeps out cross-origin pages, which
-        cannot send the header without a preflight.
-
-        With `or_own`, the user that the path names needs no scope, unless that user is ephemeral.
+        An open gateway requires no token for `Scope.READ`. All other calls need one even there.
+        That keeps out cross-origin pages, which cannot send the header without a preflight.
 
         Raises:
             TokenRefused: The token is missing or invalid.
-            FrameRefused: The token lacks the scope.
         """
-        is_read = scope is Scope.READ
-        call = Call(self, request, self._identity(request, allow_anonymous=is_read))
-        caller = call.identity
-        if or_own and scope not in caller.scopes and caller.user == call.user():
-            if caller.ephemeral:
-                error = "an ephemeral user has no intent or other record; set the device's status"
-                raise FrameRefused(ErrorCode.FORBIDDEN, error)
-        elif scope is not None and (self.reads_need_scope or not is_read):
-            call.require(scope)
-        return call
-
-    def _identity(self, request: web.Request, *, allow_anonymous: bool) -> Identity:
         token = bearer(request.headers.get("Authorization"))
+        if token is not None and token.startswith(CONSOLE_PREFIX):
+            if request.method not in ("GET", "HEAD"):
+                raise TokenRefused(ErrorCode.UNAUTHORIZED, "the token of a console only reads")
+            identity = verify_console_token(token, self.operator_keys)
+            return Call(self, request, identity, is_operator=True)
+        identity = self._identity(request, token, allow_anonymous=scope is Scope.READ)
+        # Without a key, whoever reaches the gateway is everybody.
+        is_operator = self.driver.verifier.is_open and bool(identity.scopes)
+        return Call(self, request, identity, is_operator=is_operator)
+
+    async def ask_zone(self, subject: str, question: bytes) -> Mapping[NodeName, bytes | None]:
+        """Ask the seats that answer on a subject, or raise `GatewayBusy`."""
+        if self.ask_seats is None:
+            return {}
+        if self._questions[subject] >= _QUESTIONS_MAX:
+            what = f"{_QUESTIONS_MAX} such questions are already under way"
+            raise GatewayBusy(what=what, where="the gateway", retry_after_ms=_RETRY_MS)
+        self._questions[subject] += 1
+        try:
+            return await self.ask_seats(subject, question)
+        finally:
+            self._questions[subject] -= 1
+
+    def _identity(
+        self, request: web.Request, token: str | None, *, allow_anonymous: bool
+    ) -> Identity:
         if token is not None:
             return self.driver.verifier.verify(token)
         allows_url_token = request.path == EVENTS
@@ -189,14 +212,35 @@ class Api:
 class Call:
     """A request with a verified token. The methods raise `REFUSALS`."""
 
-    def __init__(self, api: Api, request: web.Request, identity: Identity) -> None:
+    def __init__(
+        self, api: Api, request: web.Request, identity: Identity, *, is_operator: bool = False
+    ) -> None:
         self.api = api
+        self.is_operator = is_operator
         self.driver = api.driver
         self.request = request
         self.identity = identity
         self._deadline = time_in(request.headers, DEADLINE_HEADER)
         #: For a repeated command, when it was first made.
         self.made = None if request.method == "GET" else time_in(request.headers, MADE_HEADER)
+
+    def authorize(
+        self, scope: Scope | None, *, or_own: bool = False, or_scope: Scope | None = None
+    ) -> None:
+        """Refuse a token that has neither `scope` nor `or_scope`, unless the first is None.
+
+        `Scope.READ` is required only with `reads_need_scope`. With `or_own`, the user that the path
+        names needs no scope, unless that user is ephemeral.
+        """
+        caller = self.identity
+        if scope is None or or_scope in caller.scopes:
+            return
+        if or_own and scope not in caller.scopes and caller.user == self.user():
+            if caller.ephemeral:
+                error = "an ephemeral user has no intent or other record; set the device's status"
+                raise FrameRefused(ErrorCode.FORBIDDEN, error)
+        elif self.api.reads_need_scope or scope is not Scope.READ:
+            self.require(scope)
 
     def turn(self, work_per_name: int = 1) -> contextlib.AbstractAsyncContextManager[None]:
         """Wait for the caller's turn. The size is estimated, since parsing is part of the work."""
@@ -318,14 +362,21 @@ def raise_refusal(err: Err | None) -> None:
     raise RequestRefused(err)
 
 
-def refusal_of(error: TokenRefused | FrameRefused | RequestRefused | Unavailable) -> web.Response:
-    """Return the response for one of `REFUSALS`."""
+def refusal_of(
+    error: TokenRefused | FrameRefused | RequestRefused | Unavailable, call: Call | None
+) -> web.Response:
+    """Return the response for one of `REFUSALS`. There is no `call` if its token was refused."""
+    caller = None if call is None else call.identity
     if isinstance(error, RequestRefused):
-        return refusal(error.err)
-    if isinstance(error, Unavailable):
-        code, retry_ms = ErrorCode.UNAVAILABLE, error.retry_after_ms
-        return refusal(Err(code=code, message=str(error), retry_after_ms=retry_ms))
-    return refusal(Err(code=error.code, message=error.message))
+        err = error.err
+    elif isinstance(error, Unavailable):
+        retry_ms = error.retry_after_ms
+        err = Err(code=ErrorCode.UNAVAILABLE, message=str(error), retry_after_ms=retry_ms)
+    else:
+        err, caller = Err(code=error.code, message=error.message), caller or error.bearer
+    response = refusal(err)
+    response.bearer = caller
+    return response
 
 
 def only(

@@ -10,11 +10,12 @@ from aiohttp import web
 
 from presence_actors.edge.auth.headers import origin_allowed
 from presence_actors.edge.http.responses import failure
-from presence_actors.wire.http_headers import TIME_HEADER
+from presence_actors.wire.http_headers import COST_HEADER, TIME_HEADER
 
 __all__ = ["CorsPolicy"]
 
 _PREFLIGHT_S = 600
+_EXPOSED = f"ETag, Retry-After, {TIME_HEADER}, {COST_HEADER}"
 _ALLOW_ORIGIN = "Access-Control-Allow-Origin"
 
 
@@ -72,7 +73,7 @@ class CorsPolicy:
         origin = request.headers.get("Origin")
         if origin is not None and self.refusal(request) is None:
             response.headers[_ALLOW_ORIGIN] = origin
-            response.headers["Access-Control-Expose-Headers"] = f"ETag, Retry-After, {TIME_HEADER}"
+            response.headers["Access-Control-Expose-Headers"] = _EXPOSED
 
     async def preflight(self, request: web.Request) -> web.Response:
         """Answer a CORS preflight request."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import Annotated, Final, Literal, Protocol
+from collections.abc import Awaitable, Sequence
+from typing import Annotated, Literal, Protocol
 
 import msgspec
 from aiohttp import web
@@ -12,21 +12,16 @@ from aiohttp import web
 from presence_actors.core.commands import CheckAccess, Explain
 from presence_actors.core.explanation import explain
 from presence_actors.core.grants import Scope
-from presence_actors.core.ids import NodeName, UserId, user_topic
+from presence_actors.core.ids import UserId, user_topic
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.headers import is_from_afar, is_operator
 from presence_actors.edge.http.calls import REFUSALS, Api, Call
 from presence_actors.edge.http.responses import answer, failure
-from presence_actors.errors import GatewayBusy
 from presence_actors.wire.certainty import with_certain
-from presence_actors.wire.peer import decode_report, encode_question
+from presence_actors.wire.peer import SUBJECT, decode_report, encode_question
 from presence_actors.wire.validation import identifier
 
 __all__ = ["Health", "Probes", "Readiness", "Stats", "StatusApi", "explanation", "stats"]
-
-#: Explanations under way at one gateway. Each searches the ring of every seat. Beyond: 503.
-_PENDING_MAX: Final = 4
-_RETRY_MS: Final = 1_000
 
 # --- this gateway --------------------------------------------------------------------------------
 
@@ -84,7 +79,9 @@ class Probes:
         body: dict[str, object] = {"ready": reason is None, "gateway": name, "reason": reason}
         if not (self._api.driver.verifier.is_open and is_from_afar(request.headers)):
             with contextlib.suppress(*REFUSALS):
-                if await _sees_counters(self._api.authorize(request, Scope.READ)):
+                call = self._api.identify(request, Scope.READ)
+                call.authorize(Scope.READ)
+                if await _sees_counters(call):
                     body["machine"] = self._api.driver.inspect()
         if reason is None:
             return answer(body)
@@ -143,13 +140,13 @@ class StatusApi:
     """
 
     def __init__(self, keys: Sequence[bytes] = (), survey: MakeSurvey | None = None) -> None:
-        self._keys = keys
+        self.keys = keys
         self._survey = survey
 
     async def serve(self, request: web.Request) -> web.Response:
         """Answer `presence status` or `presence doctor` with the state of the whole zone."""
         header = request.headers.get("Authorization")
-        if self._survey is None or not is_operator(header, self._keys):
+        if self._survey is None or not is_operator(header, self.keys):
             message = "this path needs the operators' token; use presence status"
             return failure(401, ErrorCode.UNAUTHORIZED, message)
         try:
@@ -171,20 +168,8 @@ async def explanation(call: Call) -> web.Response:
     result = await call.run(Explain(user, watcher))
     if result.standing is None:
         raise TypeError(result)
-    answers = await _ask_seats(call.api, encode_question(user_topic(call.identity.namespace, user)))
+    question = encode_question(user_topic(call.identity.namespace, user))
+    answers = await call.api.ask_zone(SUBJECT, question)
     reports = {name: decode_report(one) for name, one in answers.items()}
     explained = explain(result.standing, reports)
     return answer(msgspec.structs.replace(explained, shown=with_certain(explained.shown)))
-
-
-async def _ask_seats(api: Api, question: bytes) -> Mapping[NodeName, bytes | None]:
-    if api.ask_seats is None:
-        return {}
-    if api.explanations_pending >= _PENDING_MAX:
-        what = f"{_PENDING_MAX} explanations are already under way"
-        raise GatewayBusy(what=what, where="the gateway", retry_after_ms=_RETRY_MS)
-    api.explanations_pending += 1
-    try:
-        return await api.ask_seats(question)
-    finally:
-        api.explanations_pending -= 1

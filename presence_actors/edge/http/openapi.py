@@ -94,6 +94,8 @@ class Operation(msgspec.Struct, frozen=True):
     scope: str = ""
     #: Whether the user that the path names needs no scope.
     or_own: bool = False
+    #: Another scope that will do as well.
+    or_scope: str = ""
     #: Whether the command can revoke tokens, beside what else it does.
     revokes: bool = False
     query: tuple[Parameter, ...] = ()
@@ -218,7 +220,8 @@ def _operation_object(operation: Operation) -> dict[str, object]:
     if operation.scope:
         # Bearer schemes have no scopes in OpenAPI 3.1, but may list roles.
         roles = [] if operation.scope == ANY_USER else [operation.scope]
-        spec["security"] = [{"bearer": roles}, *([{"bearer": []}] if operation.or_own else [])]
+        others = [[]] if operation.or_own else [[operation.or_scope]] if operation.or_scope else []
+        spec["security"] = [{"bearer": one} for one in (roles, *others)]
     if operation.body is not None:
         spec["requestBody"] = {"required": True, **_content(operation.body)}
     return spec

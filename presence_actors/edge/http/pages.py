@@ -1,4 +1,4 @@
-"""Serves the web page at ``/``, and the JavaScript client for pages of any origin.
+"""Serves the console at ``/``, and the JavaScript client for pages of any origin.
 
 The client is the project's `js/presence.js` with the modules that it imports, which a wheel has
 in `page/`. It is served as one file, so that a copy of it, or a proxy for this path, is enough.
@@ -24,7 +24,8 @@ _CLIENT: Final = {"presence.js": "text/javascript", "presence.d.ts": "text/plain
 #: Allows only this server's files, and connections to the zone's gateways.
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'{gateways}; "
-    "img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    "img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'"
 )
 _HEADERS: Final = {
     "Cache-Control": "no-cache",
@@ -61,16 +62,23 @@ class Pages:
     Args:
         gateway_origins: Returns the origins to which the page may connect.
         others: The files of another page that builds on these. Each replaces its namesake.
+        is_open: Whether the gateway has no key. The page is told, so that it need not be refused.
     """
 
     def __init__(
-        self, gateway_origins: Callable[[], set[str]], others: Iterable[Traversable] = ()
+        self,
+        gateway_origins: Callable[[], set[str]],
+        others: Iterable[Traversable] = (),
+        *,
+        is_open: bool = False,
     ) -> None:
         self._gateway_origins = gateway_origins
         folder = files("presence_actors.edge") / "page"
         self._bodies = {
             one.name: one.read_bytes() for one in (*folder.iterdir(), *others) if one.is_file()
         }
+        if is_open:
+            self._bodies["index.html"] = self._bodies["index.html"].replace(b" data-has-key", b"")
         client = folder if "presence.js" in self._bodies else Path(__file__).parents[3] / "js"
         self._bodies["presence.d.ts"] = (client / "presence.d.ts").read_bytes()
         self._bodies["presence.js"] = _with_imports(client, "presence.js", set()).encode()

@@ -27,7 +27,7 @@ from presence_actors.core.limits import (
     QUERY_TOPICS_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
-from presence_actors.core.vocabulary import CloseCode, ErrorCode, StatusFrame, Sub
+from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, StatusFrame, Sub
 from presence_actors.edge.driver.connection import TransportConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.calls import (
@@ -251,7 +251,8 @@ def _retry_later(
     """Return a response that makes the reader reconnect in its own retry slot."""
     if _MEDIA_TYPE not in request.headers.get("Accept", ""):
         raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
-    driver.refusals.note(code, cause=reason if code is ErrorCode.UNAVAILABLE else "")
+    cause = reason if code is ErrorCode.UNAVAILABLE else ""
+    driver.refusals.note_error(Err(code=code, message=reason), None, cause=cause)
     retry_ms = _BUSY_RETRY_MS + driver.admission.assign_retry()
     return web.Response(
         body=retry_later_stream(retry_ms, CloseCode.BUSY, reason), headers=_STREAM_HEADERS

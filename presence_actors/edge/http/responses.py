@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from presence_actors.core.grants import Action
-from presence_actors.core.vocabulary import Err, ErrorCode
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
 __all__ = ["HEADERS", "ErrorResponse", "Failure", "answer", "encode", "failure", "refusal"]
 
@@ -52,7 +52,10 @@ class ErrorResponse(web.Response):
             content_type="application/json",
             headers={**HEADERS, **(headers or {})},
         )
-        self.code = str(body["code"])
+        self.code, self.message = str(body["code"]), str(body["message"])
+        self.action, self.target = str(body.get("action", "")), str(body.get("target", ""))
+        #: The caller, if a token with the right signature has named her.
+        self.bearer: Identity | None = None
         #: A fixed text for the log, which never gets the body.
         self.cause = ""
 
@@ -84,7 +87,7 @@ def failure(
     return ErrorResponse(status, {"code": code, "message": message}, headers)
 
 
-def refusal(err: Err) -> web.Response:
+def refusal(err: Err) -> ErrorResponse:
     """Return the error response for a refusal. A missing permission adds `target` and `action`."""
     status = _STATUSES.get(err.code, 400)
     if err.topic is not None and err.action is not None:

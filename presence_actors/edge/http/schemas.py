@@ -9,10 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.core import limits
+from presence_actors.core.attempts import Refusal, Webhook
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
+from presence_actors.core.views import ProcessSummary
 from presence_actors.edge.http.commands import Carried, Chosen, Revoked, UserActivity
+from presence_actors.edge.http.console import LatestRefusals, LatestWebhooks
 from presence_actors.edge.http.responses import Failure
 from presence_actors.edge.http.triggers import TriggerCancelled, TriggerSet
 from presence_actors.wire import http_bodies
@@ -130,6 +133,28 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     **dict.fromkeys(
         (Carried, Chosen, Revoked, TriggerSet, UserActivity),
         _meanings(warning="Only if a time in the body may be meant in another unit."),
+    ),
+    Refusal: _meanings(
+        count="How often this gateway has refused the same, from `first_at` to `at`.",
+        user="Null, like `namespace`, unless a token with the right signature has named her.",
+        target="For a missing permission: the topic in which `action` is forbidden.",
+        request="The method and the path, if an HTTP request or an upgrade was refused.",
+    ),
+    Webhook: _meanings(
+        at="When its latest attempt ended.",
+        status="Of a change of status, like `number`. A trigger has `trigger` and `room` instead.",
+        answer="The status and the start of the app's latest answer, or why there was none.",
+        failure="The same of the latest attempt that has failed, if any has.",
+    ),
+    ProcessSummary: _meanings(
+        state="`ready`, `syncing`, `silent`, or why its gateway takes no clients.",
+        uncertain_share="The share of the shards for whose users it has no certain `offline`.",
+        cpu_ms="Since its start. Two readings give its load.",
+        cpu_wait_share="The share of the last minute in which it waited for a core.",
+    ),
+    **dict.fromkeys(
+        (LatestRefusals, LatestWebhooks),
+        _meanings(unanswered="The servers that have not answered, whose part is missing."),
     ),
     OnlineCount: _COMPLETENESS,
     **dict.fromkeys((OnlinePage, RoomsPage, TriggersPage), _COMPLETENESS | _NEXT),

@@ -17,7 +17,7 @@ from presence_actors.core.shared.triggers import trigger_key
 from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.http.calls import Call
-from presence_actors.edge.http.online import ask_slices, walking
+from presence_actors.edge.http.online import ask_slices, walked, walking
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
 from presence_actors.wire.http_bodies import TriggerBody, trigger_of, warning_about
@@ -87,7 +87,7 @@ async def page(call: Call) -> web.Response:
     async with walking(call, find) as sources:
         walk = TriggerWalk(sources, replace(question, shard=sources.first), limit=limit)
         await ask_slices(call.api, walk, TRIGGERS_SUBJECT, TriggerSlice)
-    return answer(walk.page(None if walk.last is None else _page_after(walk.last)))
+    return walked(call, walk, walk.page(None if walk.last is None else _page_after(walk.last)))
 
 
 def _page_after(last: ListedTrigger) -> str:

@@ -1,19 +1,49 @@
-// Builds the elements that a gateway's page shares with the demo's.
+// Builds the elements that the console shares with the demo. No text ever becomes markup.
 
 export const byId = (id) => document.getElementById(id)
 
-export function make(tag, classes = "", text = "") {
+const isGiven = (value) => value !== undefined && value !== null && value !== false
+
+/**
+ * Return an element such as `make("p.faint", { title }, "a text", [child])`. The attributes are
+ * optional, and those that begin with `--` are variables for CSS. Null and false are left out.
+ */
+export function make(selector, ...children) {
+  const [tag, ...classes] = selector.split(".")
   const element = document.createElement(tag)
-  if (classes) element.className = classes
-  if (text) element.textContent = text
+  if (classes.length) element.className = classes.join(" ")
+  const attributes = children[0]?.constructor === Object ? children.shift() : {}
+  for (const [name, value] of Object.entries(attributes).filter(([, value]) => isGiven(value))) {
+    if (name.startsWith("--")) element.style.setProperty(name, value)
+    else element.setAttribute(name, value)
+  }
+  element.append(...children.flat(Infinity).filter((child) => isGiven(child) && child !== ""))
   return element
 }
 
-/** Return an element for user-provided text, isolated from the direction of its neighbours. */
-export function userText(tag, text, classes = "") {
-  const element = make(tag, `said ${classes}`.trim(), text)
-  element.dir = "auto"
-  return element
+/** Give an element these children. It keeps those that stay, and so the focus and a selection. */
+export function update(element, children) {
+  const kindOf = (node) => `${node.nodeName} ${node.dataset?.key ?? ""}`
+  const unused = new Map()
+  for (const node of element.childNodes) unused.set(kindOf(node), [...unused.get(kindOf(node)) ?? [], node])
+  const pairs = children.map((wanted) => [unused.get(kindOf(wanted))?.shift() ?? wanted, wanted])
+  for (const node of [...unused.values()].flat()) node.remove()
+  pairs.forEach(([node, wanted], index) => {
+    if (!node.isEqualNode(wanted)) assimilate(node, wanted)
+    if (element.childNodes[index] !== node) element.insertBefore(node, element.childNodes[index] ?? null)
+  })
+}
+
+function assimilate(node, wanted) {
+  if (node.nodeType === Node.TEXT_NODE) return void (node.data = wanted.data)
+  for (const name of new Set([...node.getAttributeNames(), ...wanted.getAttributeNames()])) {
+    const value = wanted.getAttribute(name)
+    if (value === null) node.removeAttribute(name)
+    // The content security policy forbids setting that as an attribute.
+    else if (name === "style") node.style.cssText = value
+    else if (value !== node.getAttribute(name)) node.setAttribute(name, value)
+  }
+  update(node, [...wanted.childNodes])
 }
 
 /** Isolate the direction of user-provided text within a plain string. */
@@ -36,7 +66,7 @@ function initials(name) {
 }
 
 export function face(user, status, device = "") {
-  const element = make("span", "face", initials(user))
+  const element = make("span.face", initials(user))
   element.style.setProperty("--hue", hue(user))
   element.dataset.status = status
   const words = [isolated(user), status, device && isolated(device)].filter(Boolean)

@@ -108,6 +108,7 @@ class Upgrades:
             wait_ms = wait_ms or self._driver.admission.assign_retry()
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
         response = failure(decision.status, decision.code, decision.message, headers=headers)
+        response.bearer = decision.bearer
         if decision.status == _BUSY:
             response.cause = decision.message
         return response

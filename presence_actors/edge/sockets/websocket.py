@@ -15,7 +15,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, MultiDict, MultiDictProxy, 
 
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.driver.admission import AdmissionGate
 from presence_actors.edge.driver.connection import Conn
 from presence_actors.wire.validation import FrameRefused
@@ -123,6 +123,8 @@ class Refused(msgspec.Struct, frozen=True):
     limit: str = ""
     #: Whether the gateway takes no connection from this address, whatever its token.
     is_full: bool = False
+    #: The user of a token that has the right signature.
+    bearer: Identity | None = None
 
 
 #: The refusal for a client that would wait too long for admission.

@@ -68,12 +68,13 @@ class Broadcasts:
                 body = await request.read()
         except web.HTTPRequestEntityTooLarge as error:
             return failure(413, ErrorCode.TOO_BIG, error.reason)
+        call = None
         try:
             call = Call(self._api, request, self._identity(request))
             async with call.turn():
                 return await self._broadcast(call, read, body)
         except REFUSALS as error:
-            return refusal_of(error)
+            return refusal_of(error, call)
 
     async def _broadcast(
         self, call: Call, read: Callable[[bytes], list[Broadcast]], body: bytes

@@ -89,19 +89,19 @@ class _Endpoint(ABC):
             identity = self._bearer(token)
             dialog = self._dialog(version, identity, params, quirks_of(headers))
         except (TokenRefused, FrameRefused) as refused:
-            return _refused(refused.code, refused.message)
+            return _refused(refused.code, refused.message, refused.bearer)
         return dialog, identity
 
     def _bearer(self, token: str) -> Identity | None:
         try:
             return self._driver.verifier.verify(token)
         except TokenRefused as refused:
-            if refused.code is ErrorCode.TOKEN_EXPIRED or self._is_key(token):
+            if self._admits_without_user(token, refused):
                 return None
             raise
 
-    def _is_key(self, _token: str, /) -> bool:
-        """Return whether the token is an API key, which identifies no user."""
+    def _admits_without_user(self, _token: str, _refused: TokenRefused, /) -> bool:
+        """Return whether a client with this refused token may connect, and name its user later."""
         return False
 
     @abstractmethod
@@ -124,7 +124,7 @@ class PhoenixEndpoint(_Endpoint):
         self, version: Version, identity: Identity | None, params: Mapping[str, str], quirks: Quirks
     ) -> Dialog:
         if identity is None:
-            raise FrameRefused(ErrorCode.TOKEN_EXPIRED, "the token has expired")
+            raise FrameRefused(ErrorCode.UNAUTHORIZED, "the token names no user")
         return PhoenixDialog(
             version=version,
             namespace=identity.namespace,
@@ -148,8 +148,8 @@ class SupabaseEndpoint(_Endpoint):
         super().__init__(driver, upgrades, rooms)
         self._broadcasts = BroadcastCache()
 
-    def _is_key(self, token: str, /) -> bool:
-        return is_key(token)
+    def _admits_without_user(self, token: str, refused: TokenRefused, /) -> bool:
+        return refused.code is ErrorCode.TOKEN_EXPIRED or is_key(token)
 
     def _dialog(
         self, version: Version, identity: Identity | None, params: Mapping[str, str], quirks: Quirks
@@ -169,9 +169,11 @@ class SupabaseEndpoint(_Endpoint):
         try:
             return self._driver.verifier.verify(token)
         except TokenRefused as refused:
-            raise FrameRefused(refused.code, refused.message) from refused
+            raise FrameRefused(refused.code, refused.message, bearer=refused.bearer) from refused
 
 
-def _refused(code: ErrorCode, message: str) -> Refused:
+def _refused(code: ErrorCode, message: str, user: Identity | None = None) -> Refused:
     """Return a delayed refusal: a stock client retries six times in 0.6 s, and then forever."""
-    return Refused(503 if code is ErrorCode.UNAVAILABLE else 403, code, message, late=True)
+    return Refused(
+        503 if code is ErrorCode.UNAVAILABLE else 403, code, message, late=True, bearer=user
+    )

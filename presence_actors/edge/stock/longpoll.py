@@ -30,7 +30,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from presence_actors.core.events import ClientSent
+from presence_actors.core.events import ClientSent, RefusalSent
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity, Ping
 from presence_actors.edge.driver.connection import FlushOnlyConn
@@ -284,13 +284,15 @@ class LongPoll:
         address = request.remote or ""
         refusals = self._driver.refusals
         if (full := self._driver.refusal(address)) is not None:
-            refusals.note(ErrorCode.UNAVAILABLE, cause=full)
+            refusals.note(
+                RefusalSent(bearer=None, code=ErrorCode.UNAVAILABLE, message=full), cause=full
+            )
             self._driver.note_refused(address)
             return _SERVER_ERROR, None
         over = self._driver.abuse.connect(address)
         if over is not None:
             self._driver.abuse.report_address(over.name, address)
-            refusals.note(over.err.code)
+            refusals.note_error(over.err, None)
             await self._upgrades.delay_refusal()
             return _SERVER_ERROR, None
         token = (
@@ -303,12 +305,15 @@ class LongPoll:
         )
         result = self._endpoint.negotiate(request.query, token, request.headers)
         if isinstance(result, Refused):
-            refusals.note(result.code)
+            refusals.note(
+                RefusalSent(bearer=result.bearer, code=result.code, message=result.message)
+            )
             await self._upgrades.delay_refusal()
             return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
         if await self._driver.admission.admit_stock():
-            refusals.note(TOO_MANY.code, cause=TOO_MANY.message)
+            sent = RefusalSent(bearer=identity, code=TOO_MANY.code, message=TOO_MANY.message)
+            refusals.note(sent, cause=TOO_MANY.message)
             await self._upgrades.delay_refusal()
             return _SERVER_ERROR, None
         client = _client_of(request, identity)

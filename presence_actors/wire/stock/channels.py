@@ -90,7 +90,7 @@ class Turn(msgspec.Struct, kw_only=True):
     #: Messages for the machine.
     messages: list[ClientMessage | Talk] = []
     #: Why the dialog itself has refused the frame, for the gateway's counters and log.
-    refused: ErrorCode | None = None
+    refused: FrameRefused | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -394,7 +394,7 @@ class Channels:
         turn = Turn()
         if _expects_reply(frame.ref, is_join=frame.event == JOIN):
             turn = self._answer(frame, "error", {"reason": refused.message}, channel)
-        turn.refused = refused.code
+        turn.refused = refused
         return turn
 
     def _answer(

@@ -280,7 +280,7 @@ class SupabaseDialog(ChannelDialog):
                 notice = self._system_error(channel, refused.message)
                 turn.frames += [notice, self._channels.encode_close(channel)]
                 turn.messages += self._channels.close(channel)
-            turn.refused = refused.code
+            turn.refused = refused
         else:
             turn.introduction = self._introduction(channel.room)
             turn.permits = [] if permit is None else [(permit, None)]

@@ -9,9 +9,10 @@ from typing import Final
 
 from crdt import Key, Row
 from presence_actors.core.entries import Meta
+from presence_actors.core.gateway.access.wording import ended_permission, missing_permission
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
-from presence_actors.core.grants import Action, Permit
+from presence_actors.core.grants import Action, Grants, Permit
 from presence_actors.core.ids import ShardId, Topic, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import PERMITS_PER_TOPIC_MAX, PERMITTED_TOPICS_MAX
@@ -34,6 +35,8 @@ __all__ = ["TOKEN_REVOKED", "Credentials", "Revocations"]
 _NO_PERMITS: Final[Mapping[str, Sequence[Permit]]] = MappingProxyType({})
 #: Finding the unused topics visits all in use. So drop at least this many, to do that seldom.
 _DROPPED_AT_ONCE: Final = PERMITTED_TOPICS_MAX // 10
+#: A refusal names the permits of this many topics, so that its cost has a bound.
+_TOPICS_NAMED: Final = 10
 
 
 class Credentials:
@@ -103,6 +106,15 @@ class Credentials:
         """Return the permits that name a topic, which has no namespace."""
         return self._permits.get(topic, ())
 
+    def latest_permits(self) -> list[Permit]:
+        """Return the permits of the few topics that were shown last, the last first."""
+        lists = (
+            islice(reversed(self._permits.values()), _TOPICS_NAMED)
+            if isinstance(self._permits, dict)
+            else ()
+        )
+        return [*{id(one): one for permits in lists for one in reversed(permits)}.values()]
+
     def profile_issued(self, room: str) -> WallMs:
         """Return the latest `iat` of the sources of a room's profile, or 0 if none has one."""
         permits = (one.issued for one in self.permits_for(room) if one.profile)
@@ -135,7 +147,6 @@ class Credentials:
 TOKEN_REVOKED: Final = Err(
     code=ErrorCode.UNAUTHORIZED, message="the token has been revoked; get a new one"
 )
-_VERBS: Final = {Action.JOIN: "joining", Action.WATCH: "watching", Action.SAY: "broadcasting in"}
 
 
 class Revocations:
@@ -284,12 +295,26 @@ class Revocations:
             if not self.allows(credentials, action, topic):
                 return Err(
                     code=ErrorCode.FORBIDDEN,
-                    message=f"neither the token nor a valid permit allows {_VERBS[action]} {topic}",
+                    message=self._why_not(credentials, action, topic),
                     id=request,
                     topic=topic,
                     action=action,
                 )
         return None
+
+    def _why_not(self, credentials: Credentials, action: Action, topic: str) -> str:
+        """Return the message for a forbidden topic."""
+        identity, wall = credentials.identity, self._context.now.wall
+        grants = [identity.grants, *(one.grants for one in credentials.permits_for(topic))]
+        if any(one is None or one.allows(action, topic) for one in grants):
+            return ended_permission(identity.user, action, topic)
+        permits = credentials.latest_permits()
+        valid = [
+            one.grants
+            for one in permits
+            if one.expires > wall and not self.is_revoked(one, one.issued)
+        ]
+        return missing_permission(identity.user, action, topic, identity.grants or Grants(), valid)
 
     def _latest_for(self, identity: Identity, topic: str) -> Key:
         """Return the key of a user's latest revocation that matches a topic, or else its own."""

@@ -27,7 +27,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed
 from presence_actors.core.shared.lease import LeaseTable, Timer
-from presence_actors.core.shared.rules import ALL, REVOKED_ID, is_marker
+from presence_actors.core.shared.rules import ALL, REVOKED_ID
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
 
@@ -259,13 +259,13 @@ class Permissions:
         if self._gateway.revocations.opens_all(credentials):
             return
         for topic in [] if session is None else self._leave_forbidden(session, credentials):
-            self._report(connection.id, Action.JOIN, topic)
+            self._report(connection, Action.JOIN, topic)
         watched = dict.fromkeys([*connection.topics(), *connection.listening])
         forbidden = self._forbidden(credentials, Action.WATCH, watched)
         self._subscription_requests.drop(connection, forbidden)
         for topic in forbidden:
             self._connections.broadcaster.on_unlisten(connection, Unlisten(topic=_name(topic)))
-            self._report(connection.id, Action.WATCH, topic)
+            self._report(connection, Action.WATCH, topic)
 
     def _leave_forbidden(self, session: Session, credentials: Credentials) -> list[Topic]:
         rooms = self._forbidden(credentials, Action.JOIN, session.rooms())
@@ -281,11 +281,11 @@ class Permissions:
         allows = self._gateway.revocations.allows
         return [topic for topic in topics if not allows(shown, action, _name(topic))]
 
-    def _report(self, connection: ConnectionId, action: Action, topic: Topic) -> None:
+    def _report(self, connection: Connection, action: Action, topic: Topic) -> None:
         name = _name(topic)
-        message = f"the permission to {action} {name} has ended"
+        message = f"the permission of {connection.identity.user} to {action} {name} has ended"
         self._gateway.send(
-            connection, Err(code=ErrorCode.FORBIDDEN, message=message, topic=name, action=action)
+            connection.id, Err(code=ErrorCode.FORBIDDEN, message=message, topic=name, action=action)
         )
 
 
@@ -325,11 +325,11 @@ class ForgottenUsers:
     def screen(self, changed: Changed) -> Changed:
         """Take the markers among a replica's changes, and return them without the erased rows."""
         markers = self._markers
-        for row in filter(is_marker, changed.durable):
-            if markers.add(row):
-                self._wants_sweep = True
-                self.timer.wake()
-                self._gateway.registry.history.ring.note_marker()
+        for namespace in markers.add_all(changed.durable):
+            self._wants_sweep = True
+            self.timer.wake()
+            self._gateway.registry.history.ring.note_marker()
+            self._gateway.refusal_log.recent.erase_forgotten(namespace)
         if not markers:
             return changed
         markers.drop_ended(self._gateway.now.wall)

@@ -93,14 +93,16 @@ class Explanations:
         )
 
     def report(self, topic: Topic, now: Now) -> SeatReport:
-        """Return the sessions and the transitions of the user with this topic."""
+        """Return the sessions, transitions and refusals of the user with this topic."""
         ring = self._gateway.registry.history.ring
+        namespace, _, user = topic.partition("/user:")
         return SeatReport(
             node=self._gateway.node,
             since=ring.since,
             is_full=ring.is_full,
             transitions=ring.latest(topic),
             sessions=[self._held(one, now) for one in self._gateway.sessions.of_user(topic)],
+            refusals=self._gateway.refusal_log.recent.of_user(namespace, user),
         )
 
     def _stored(self, view: UserView, row: Row, *, decides: bool) -> StoredEntry:

@@ -50,7 +50,7 @@ class Side {
     this.element.querySelector("a").href = urls[0].replace("ws", "http")
     for (const home of Object.keys(state.zones)) {
       this.#lists.set(home, make("ul"))
-      this.element.append(make("h3", "", home === zone ? "Its own people" : `People of zone ${home}`), this.#lists.get(home))
+      this.element.append(make("h3", home === zone ? "Its own people" : `People of zone ${home}`), this.#lists.get(home))
     }
   }
 
@@ -93,7 +93,7 @@ function newTile(user) {
   const picture = face(user, "")
   picture.ariaHidden = "true"
   tile.dataset.user = user
-  tile.append(picture, make("b", "", user), make("span", "word"), make("small"))
+  tile.append(picture, make("b", user), make("span.word"), make("small"))
   return tile
 }
 
@@ -112,7 +112,7 @@ function addVisitor(name, zone) {
 }
 
 const sides = Object.entries(state.zones).map(([zone, urls]) => new Side(zone, urls))
-const cables = sides.slice(1).map(() => make("p", "cable"))
+const cables = sides.slice(1).map(() => make("p.cable"))
 
 let frame = 0
 function redraw() {
@@ -211,7 +211,7 @@ for (const button of FAULTS) byId(button).addEventListener("click", () => press(
 
 sides.forEach(({ zone, element }, at) => {
   byId("sides").append(element, cables[at] ?? "")
-  const label = make("label", "", `in zone ${zone}`)
+  const label = make("label", `in zone ${zone}`)
   label.prepend(Object.assign(make("input"), { type: "radio", name: "home", value: zone, defaultChecked: at === 0 }))
   byId("homes").append(label)
 })

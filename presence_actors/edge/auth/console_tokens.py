@@ -1,0 +1,53 @@
+"""Signs and verifies the tokens in an operator's link to the console.
+
+They derive from the cluster secret, which exists whatever signs users' tokens. Such a token only
+reads over HTTP: one namespace, the refusals of callers without a valid token, and the zone's state.
+"""
+
+from __future__ import annotations
+
+import hmac
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from presence_actors.core.grants import Scope
+from presence_actors.core.ids import Namespace, UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.edge.auth.claims import TokenRefused
+
+__all__ = ["CONSOLE_PREFIX", "CONSOLE_SCOPES", "console_token", "verify_console_token"]
+
+CONSOLE_PREFIX: Final = "console."
+CONSOLE_SCOPES: Final = (Scope.READ, Scope.LIST, Scope.EXPLAIN)
+#: Such a token is no user, so no block applies to it.
+_NOBODY: Final = UserId("")
+
+
+def console_token(keys: Sequence[bytes], namespace: str, expires_s: int) -> str:
+    """Return a token. During a change of the secret, it has a signature for each key."""
+    claims = f"{CONSOLE_PREFIX}{expires_s}.{namespace.encode().hex()}"
+    return ".".join([claims, *(_signature(key, claims) for key in keys)])
+
+
+def verify_console_token(token: str, keys: Sequence[bytes]) -> Identity:
+    """Return the bearer of a token, or raise `TokenRefused`."""
+    parts = token.encode(errors="replace").decode("ascii", "replace").split(".", 5)
+    claims = ".".join(parts[:3])
+    if not any(
+        hmac.compare_digest(given.encode(), _signature(key, claims).encode())
+        for given in parts[3:]
+        for key in keys
+    ):
+        error = "this link is incomplete, or for another cluster secret; run presence console"
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, error)
+    if int(parts[1]) <= time.time():
+        raise TokenRefused(ErrorCode.TOKEN_EXPIRED, "the link has expired; run presence console")
+    namespace = Namespace(bytes.fromhex(parts[2]).decode())
+    return Identity(namespace, _NOBODY, WallMs(int(parts[1]) * 1_000), CONSOLE_SCOPES)
+
+
+def _signature(key: bytes, claims: str) -> str:
+    derived = hmac.digest(key, b"tokens of consoles", "sha256")
+    return hmac.digest(derived, claims.encode(), "sha256")[:16].hex()

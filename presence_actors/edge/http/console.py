@@ -1,0 +1,128 @@
+"""Serves what a console needs beside the lists: its token, refusals, webhooks and the zone."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import chain
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from presence_actors.core.attempts import Latest, LatestQuestion, Refusal, Webhook, newest
+from presence_actors.core.commands import CheckAccess
+from presence_actors.core.ids import NodeName
+from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import RECENT_PER_TENANT_MAX
+from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.edge.http.calls import Call
+from presence_actors.edge.http.queries import limit_of
+from presence_actors.edge.http.responses import answer
+from presence_actors.errors import Unavailable
+from presence_actors.wire.peer import (
+    REFUSALS_SUBJECT,
+    WEBHOOKS_SUBJECT,
+    decode_latest,
+    encode_latest_question,
+)
+from presence_actors.wire.validation import FrameRefused
+
+__all__ = ["Bearer", "LatestRefusals", "LatestWebhooks", "bearer", "refusals", "webhooks", "zone"]
+
+_FLAGS: Final = {"true": True, "false": False}
+
+
+class Bearer(msgspec.Struct, frozen=True, kw_only=True):
+    """What a gateway makes of a token."""
+
+    namespace: str
+    user: str | None
+    scopes: list[str]
+    expires: WallMs | None
+    is_operator: bool
+    #: The gateway that answers, and the WebSocket URLs of all in its zone.
+    gateway: str
+    gateways: list[str]
+
+
+class LatestRefusals(msgspec.Struct, frozen=True):
+    """The latest refusals of a zone's gateways, newest first."""
+
+    refusals: list[Refusal]
+    unanswered: list[NodeName]
+
+
+class LatestWebhooks(msgspec.Struct, frozen=True):
+    """The latest webhooks of a zone's workers, newest first."""
+
+    webhooks: list[Webhook]
+    has_receiver: bool
+    unanswered: list[NodeName]
+
+
+async def bearer(call: Call) -> web.Response:
+    """Answer with the caller's identity."""
+    await call.check_access(CheckAccess())
+    identity = call.identity
+    return answer(
+        Bearer(
+            namespace=identity.namespace,
+            user=identity.user or None,
+            scopes=[*identity.scopes],
+            expires=identity.expires,
+            is_operator=call.is_operator,
+            gateway=call.api.gateway_name,
+            gateways=[*dict.fromkeys(call.api.gateway_urls())],
+        )
+    )
+
+
+async def refusals(call: Call) -> web.Response:
+    """Answer with the latest refusals."""
+    question = _question(call)
+    answers = await _ask(call, REFUSALS_SUBJECT, question)
+    found = [refusal for one in answers.values() if one for refusal in one.refusals]
+    # A flood of forged tokens must not push the tenant's own out of the answer.
+    own = newest((refusal for refusal in found if refusal.namespace), question.limit)
+    others = newest((refusal for refusal in found if not refusal.namespace), question.limit)
+    return answer(LatestRefusals(newest([*own, *others], len(found)), _unanswered(answers)))
+
+
+async def webhooks(call: Call) -> web.Response:
+    """Answer with the latest webhooks."""
+    question = _question(call)
+    answers = await _ask(call, WEBHOOKS_SUBJECT, question)
+    given = [*filter(None, answers.values())]
+    found = newest(chain.from_iterable(one.webhooks for one in given), question.limit)
+    has_receiver = any(one.has_receiver for one in given)
+    return answer(LatestWebhooks(found, has_receiver, _unanswered(answers)))
+
+
+async def zone(call: Call) -> web.Response:
+    """Answer an operator with the state of the zone, also while the gateway is not ready."""
+    if not call.is_operator:
+        error = "this is for operators; use the token in the link of presence console"
+        raise FrameRefused(ErrorCode.FORBIDDEN, error)
+    if call.api.summarize_zone is None:
+        raise Unavailable(what="this gateway belongs to no zone", where="")
+    return answer(await call.api.summarize_zone())
+
+
+def _question(call: Call) -> LatestQuestion:
+    query = call.request.query
+    only_notable = _FLAGS.get(query.get("notable", "false"))
+    if only_notable is None:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "notable must be true or false")
+    limit = min(limit_of(query.get("limit")), RECENT_PER_TENANT_MAX)
+    return LatestQuestion(call.identity.namespace, limit, call.is_operator, only_notable)
+
+
+async def _ask(call: Call, subject: str, question: LatestQuestion) -> dict[NodeName, Latest | None]:
+    if not call.is_operator:
+        await call.run(CheckAccess())  # It refuses a revoked token.
+    answers = await call.api.ask_zone(subject, encode_latest_question(question))
+    return {name: decode_latest(one) for name, one in answers.items()}
+
+
+def _unanswered(answers: Mapping[NodeName, Latest | None]) -> list[NodeName]:
+    return sorted(name for name, one in answers.items() if one is None)
