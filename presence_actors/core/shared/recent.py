@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from presence_actors.core.instants import WallMs
@@ -127,7 +126,9 @@ class Recent(Generic[T]):
         """Return a tenant that has at least the mean. In a flood, that is the growing one."""
         tenants = self._tenants
         mean = self._size / len(tenants)
-        return next(name for name in chain([growing], tenants) if tenants[name].size >= mean)
+        if tenants[growing].size > mean:
+            return growing
+        return next(name for name, tenant in tenants.items() if tenant.size >= mean)
 
     def _drop_oldest(self, namespace: str) -> None:
         user, items = next(iter(self._tenants[namespace].users.items()))

@@ -67,7 +67,7 @@ export class RoomStream {
 
   constructor(names, { signal, onChanges }) {
     const topicOf = (name) => (name.startsWith("room:") ? name : `room:${name}`).normalize()
-    this.rooms = new Map(names.map((name) => [topicOf(name), new Room(name)]))
+    this.rooms = new Map(names.map((name) => [topicOf(name), new Room(name.normalize())]))
     this.#run(signal, onChanges)
   }
 

@@ -1,4 +1,4 @@
-"""The page at `/` in a real browser, during a real partition between two zones."""
+"""The console's view of rooms in a real browser, during a real partition between two zones."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ _OFFLINE: Final = """[...document.querySelectorAll("#offline li")].map((line) =>
   [line.querySelector("b").textContent, line.querySelector(".pill").textContent]).join()"""
 _BANNER: Final = 'document.querySelector("#banner:not([hidden])")?.innerText ?? ""'
 _WIDTHS: Final = "[document.scrollingElement.scrollWidth, innerWidth]"
-_LIVE: Final = "document.querySelector('#link[data-state=live]') !== null"
+_LIVE: Final = "document.querySelector('#rooms .faint')?.textContent === 'empty'"
 _LOBBY: Final = "document.querySelector('#rooms li')"
-_PEOPLE_COME_FIRST: Final = """document.querySelector(".people").getBoundingClientRect().bottom
-  < document.querySelector(".tiles").getBoundingClientRect().top"""
-_COUNTS: Final = """["#rooms .count", "#rooms .doubt", "#tile-people", "#tile-unreachable",
-  "#tile-devices"].map((part) => document.querySelector(part)?.textContent).join()"""
+_PEOPLE_COME_FIRST: Final = """document.querySelector(".people").getBoundingClientRect().right
+  < document.querySelector(".side").getBoundingClientRect().left"""
+_COUNTS: Final = """["#rooms .count", "#rooms .doubt"]
+  .map((part) => document.querySelector(part)?.textContent).join()"""
 _BRIGHTNESS: Final = """getComputedStyle(document.body).backgroundColor
   .match(/\\d+/g).slice(0, 3).map(Number).reduce((sum, part) => sum + part)"""
 
@@ -72,7 +72,7 @@ class Visit:
         """Open the page of zone a."""
         await self.page.show(width=1280, height=860)
         url = await asyncio.to_thread(lambda: self.zones.a.gateway_urls[0])
-        await self.page.open(f"http{url.removeprefix('ws')}/")
+        await self.page.open(f"http{url.removeprefix('ws')}/?rooms=lobby,design,support")
         await self.page.until("it is live", _LIVE)
 
     async def person(self, name: str, zone: str, device: str, *rooms: str) -> PresenceClient:
@@ -166,7 +166,7 @@ async def _sees_a_partition(visit: Visit, people: People) -> None:
     await visit.shows(alice="online", anna="online", bert="unreachable", bea="unreachable")
     await page.until("a banner", f"({_BANNER}).startsWith('Zone b has not been heard here since ')")
     assert (await visit.rows())["bert"]["note"].startswith("as of ")
-    await page.until("the unreachable count apart", f"{_COUNTS} === '2,and 2 unreachable,2,2,3'")
+    await page.until("the unreachable count apart", f"{_COUNTS} === '2,and 2 unreachable'")
     assert not await page.look("/\\blive\\b|present now/i.test(document.body.innerText)")
     await page.until("otto may be in zone b", f"{_OFFLINE} === 'otto,offline?'")
     silent = "document.querySelector('[data-zone=b][data-state=silent]') !== null"

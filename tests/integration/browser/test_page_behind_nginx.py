@@ -1,4 +1,4 @@
-"""The gateway's page and the JavaScript client in a real browser, behind the documented nginx."""
+"""The console and the JavaScript client in a real browser, behind the documented nginx."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.integration.quick_zone import QuickZone
 pytestmark = pytest.mark.browser
 
 _NAMES = "[...document.querySelectorAll('#people b')].map((name) => name.textContent).join()"
-_SHARDS = "document.querySelector('#tile-shards').textContent"
+_FACES = "document.querySelectorAll('#rooms .face').length"
 
 
 def test_the_page_and_the_client_work_below_a_prefix(browser_program, tmp_path):
@@ -28,10 +28,12 @@ def test_the_page_and_the_client_work_below_a_prefix(browser_program, tmp_path):
             await ann.join("lobby")
             await page.open(url)
             await page.until("ann is listed", f"{_NAMES} === 'ann'")
-            await page.until("the numbers have loaded", f"{_SHARDS} === '4 of 4'")
+            await page.until("she is in her room", f"{_FACES} === 1")
             await page.look(f"""import("{url}/v1/presence.js").then(({{ connect }}) =>
               connect("{url}", {{ token: "dev:bob" }}).join("lobby"))""")
             await page.until("bob is listed", f"{_NAMES} === 'ann,bob'")
+            await page.open(f"{url}/?rooms=lobby")
+            await page.until("the stream of the room runs", "!!document.querySelector('.chip')")
             assert page.complaints == []
 
     asyncio.run(look())

@@ -1,4 +1,4 @@
-"""The gateway's page on a narrow screen, while its own gateway dies."""
+"""The console on a narrow screen, while its own gateway dies."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser
         )
         await posted.read()
         await page.show(width=375, height=667)
-        await page.open(dying)
+        await page.open(f"{dying}/?rooms={','.join(ROOMS)}")
         await page.until(
             "all are listed", "document.querySelector('#people tr:nth-child(14)') !== null"
         )
@@ -50,8 +50,6 @@ async def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser
         assert await page.look(_BROKEN) == []
 
         await cluster.kill_gateway(0)
-        sessions = "document.querySelector('#tile-sessions').textContent"
-        await page.until("the other gateway counts the page too", f"{sessions} === '14'")
         await page.until("zoe is in doubt", f"{_DOUBTED}?.textContent.includes('zoe')")
         await page.screenshot(tmp_path / "after.png")
         assert await page.look(f"{_DOUBTED}.getBoundingClientRect().bottom < innerHeight")
@@ -59,3 +57,5 @@ async def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser
         first_face = "document.querySelector('.faces .face').textContent"
         await page.until("zoe is the room's first face", f"{first_face} === 'ZO'")
         assert await page.look(_BROKEN) == []
+        gateway = "document.querySelector('#gateway').textContent"
+        await page.until("it names the other gateway", f"{gateway} === 'a/g1'")

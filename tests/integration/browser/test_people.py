@@ -34,7 +34,7 @@ async def test_profiles_and_activities_stay_text_and_load_nothing(browser_progra
     async with Server() as server, Chromium(browser_program, tmp_path / "profile") as page:
         login = f"sessionStorage.setItem('presence-token', '{server.token('viewer')}')"
         await page.say("Page.addScriptToEvaluateOnNewDocument", source=login)
-        await page.open(server.http_url)
+        await page.open(f"{server.http_url}/?rooms=lobby")
         day = timedelta(days=1)
         server.backend.set_activity("ann", "push", {"text": MARKUP}, until=day, offline=True)
         async with (

@@ -107,7 +107,7 @@ async def test_talking_needs_the_permission_say_which_a_permit_can_give() -> Non
     ):
         room = await alice.join("lobby")
         await room.listen()
-        with pytest.raises(UsageError, match="allows broadcasting"):
+        with pytest.raises(UsageError, match="may not broadcast in lobby"):
             await room.send("wave")
         await room.keystroke()
         assert (await first(room, Refused)).action == "say"

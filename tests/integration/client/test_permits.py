@@ -45,7 +45,7 @@ def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(enco
             QuickZone(workers=1, token_key=KEY) as cluster,
             connect(cluster.urls, login(), encoding=encoding) as alice,
         ):
-            for bad, reason in [(None, "room:team"), (login(), "aud"), (permit("eve"), "sub")]:
+            for bad, reason in [(None, "not join team"), (login(), "aud"), (permit("eve"), "sub")]:
                 with pytest.raises(UsageError, match=reason):
                     await alice.join("team", permit=bad)
             fetches = iter([permit()])

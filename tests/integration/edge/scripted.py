@@ -20,6 +20,7 @@ from presence_actors.core.events import (
     DrainRequested,
     GatewayEvent,
     QueryReceived,
+    RefusalSent,
 )
 from presence_actors.core.explanation import Restrictions, Standing, StatusRule
 from presence_actors.core.ids import ConnectionId, NodeName, SessionId
@@ -103,6 +104,8 @@ class ScriptedMachine:
         """Record the event; answer it."""
         if self.broken:
             raise ZeroDivisionError("as the script has it")
+        if isinstance(event, RefusalSent):
+            return []  # It only reports to consoles, and `test_console.py` has it.
         self.events.append(event)
         self._told.set()
         match event:

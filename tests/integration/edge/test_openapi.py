@@ -16,7 +16,9 @@ import yarl
 
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
+from presence_actors.core.views import ZoneSummary
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
+from presence_actors.edge.auth.console_tokens import console_token
 from presence_actors.edge.auth.headers import operator_token
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.monitoring import StatusApi
@@ -34,6 +36,9 @@ ALL = mint("shop", key=KEY, scopes=list(Scope))
 NONE = mint("alice", key=KEY)
 OPERATOR = operator_token([KEY])
 WRONG = "no token of ours"
+CONSOLE = ("/v1/refusals", "/v1/webhooks", "/v1/zone", "/v1/token")
+LISTS = ("/v1/online", "/v1/online/count", "/v1/rooms", "/v1/triggers")
+OPERATORS = {"/v1/status": OPERATOR, "/v1/zone": console_token([KEY], "default", 2**32)}
 BIG = b" " * (CLIENT_FRAME_BYTES_MAX + 1)
 
 #: More requests than any rate limit allows in a burst.
@@ -107,6 +112,8 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("options", "/v1/heartbeat"): ("/v1/heartbeat", None),
     ("options", "/v1/users/{user}/intent"): ("/v1/users/alice/intent", None),
     ("options", "/v1/stats"): ("/v1/stats", None),
+    **{("get", path): (path, None) for path in CONSOLE},
+    **{("options", path): (path, None) for path in (*CONSOLE, *LISTS, "/v1/explain")},
     ("get", "/v1/presence.js"): ("/v1/presence.js", None),
     ("get", "/v1/presence.d.ts"): ("/v1/presence.d.ts", None),
     ("get", "/"): ("/", None),
@@ -242,7 +249,7 @@ def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[
     return (
         found,
         bodies.get(status, body),
-        tokens.get(status, OPERATOR if path == "/v1/status" else ALL),
+        tokens.get(status, OPERATORS.get(path, ALL)),
         headers.get(status, {}),
     )
 
@@ -284,7 +291,13 @@ async def test_each_documented_response_occurs_and_fits_its_schema(
 
     limits = EdgeLimits(refusal_ms=1)
     zone = StatusApi([KEY], lambda **_: asyncio.sleep(0, {}))
-    async with Gateway(key=KEY, reads_need_scope=True, limits=limits, status=zone) as gateway:
+    summary = ZoneSummary(
+        zone="a", at=0, offline_is_certain=True, troubles=[], notes=[], processes=[], zones=[]
+    )
+    summarize = None if status == 503 else lambda: asyncio.sleep(0, summary)
+    async with Gateway(
+        key=KEY, reads_need_scope=True, limits=limits, status=zone, summarize_zone=summarize
+    ) as gateway:
         found, kind, body = await _provoke(gateway, method, path, status)
         assert found == status, body[:300]
         check(method, path, found, kind, body)

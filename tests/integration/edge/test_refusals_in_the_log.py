@@ -8,7 +8,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from presence_actors.core.events import ClientDisconnected
+from presence_actors.core.events import ClientDisconnected, RefusalSent
 from presence_actors.core.vocabulary import Hello, Set
 from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.signing.tokens import mint
@@ -117,14 +117,14 @@ def test_the_refusals_of_a_minute_are_summed_up_unless_the_level_is_debug(caplog
         timers = []
         with monkeypatch.context() as patch:
             patch.setattr(asyncio.get_running_loop(), "call_later", lambda *one: timers.append(one))
-            refusals = Refusals()
+            refusals = Refusals(lambda _sent: None)
             for code in ("too_big", "forbidden", "too_big", "too_big"):
-                refusals.note(code)
+                refusals.note(RefusalSent(bearer=None, code=code, message="of ann"))
             for _seconds, call, kind in timers:
                 call(kind)
-            refusals.note("too_big")
+            refusals.note(RefusalSent(bearer=None, code="too_big", message="of ann"))
             with caplog.at_level(logging.DEBUG, "presence_actors"):
-                refusals.note("too_big")
+                refusals.note(RefusalSent(bearer=None, code="too_big", message="of ann"))
 
     asyncio.run(run())
     assert [one.removeprefix("ClientRefused code=") for one in caplog.messages] == [

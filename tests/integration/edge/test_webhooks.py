@@ -37,7 +37,7 @@ async def test_a_verified_notification_is_reported_as_accepted(
 ) -> None:
     """The receiver needs only the documented format to verify it."""
     async with WebhookReceiver(KEY) as receiver:
-        taken = NoticeAnswered(NOTIFY.shard, NOTIFY.id, taken=True)
+        taken = NoticeAnswered(NOTIFY.shard, NOTIFY.id, taken=True, reason="status 204")
         assert await answers(receiver.url, NOTIFY) == [taken]
         ((name, status, data),) = receiver.requests
         assert (name, status, data["user"]) == ("0011", 204, "alice")
@@ -54,7 +54,11 @@ async def test_any_status_but_2xx_is_a_failure(play: Play, status: int) -> None:
 
 @pytest.mark.parametrize(
     ("keys", "reason"),
-    [([b"x" * 32], "status 401"), ([b"x" * 32, KEY], ""), ([KEY, b"x" * 32], "")],
+    [
+        ([b"x" * 32], "status 401"),
+        ([b"x" * 32, KEY], "status 204"),
+        ([KEY, b"x" * 32], "status 204"),
+    ],
 )
 async def test_a_receiver_takes_what_any_of_the_keys_has_signed(
     play: Play, keys: list[bytes], reason: str

@@ -150,6 +150,9 @@ def test_each_route_for_app_servers_has_a_call(scripted):
         if route.scope in tuple(Scope)
         and not any(re.fullmatch(re.sub("{.*?}", "[^/]+", route.request), one) for one in sent)
     } == {
+        "GET /v1/refusals",  # These three are for consoles, which are pages.
+        "GET /v1/webhooks",
+        "GET /v1/zone",
         "GET /v1/stats",  # It is about one gateway. The others are short forms of routes in use.
         "DELETE /v1/users/{user}/intent",
         "PUT /v1/users/{user}/hidden-from/{watcher}",

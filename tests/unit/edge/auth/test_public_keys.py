@@ -131,7 +131,7 @@ def test_public_keys_check_the_tokens_and_permits_of_app_servers(file, pair, pem
     identity = verifier.verify(mint("shop", key=key, namespace="a", scopes=[Scope.KICK]))
     assert (identity.namespace, identity.scopes, identity.grants) == ("a", (Scope.KICK,), None)
     assert "bob" in verifier.verify_permit(mint_permit("al", key=key, users=["bob"])).grants.users
-    with pytest.raises(TokenRefused, match="not valid"):
+    with pytest.raises(TokenRefused, match="for development, as from a kit without a key"):
         verifier.verify("dev:alice")
     with pytest.raises(ConfigError, match="must be a private key"):
         mint("alice", key=pair.public_pem)

@@ -105,7 +105,6 @@ def test_headers_that_point_to_keys_are_not_looked_at() -> None:
 FORGED: dict[str, Callable[[], str]] = {
     "nothing": lambda: "",
     "no token": lambda: "hello",
-    "an open one": lambda: "dev:alice",
     "two parts": lambda: forge(CLAIMS).rpartition(".")[0],
     "no signature": lambda: forge(CLAIMS).rpartition(".")[0] + ".",
     "four parts": lambda: forge(CLAIMS) + ".a",

@@ -15,6 +15,7 @@ from presence_actors.core.events import (
     DrainRequested,
     GatewayEvent,
     HeartbeatsReceived,
+    RefusalSent,
 )
 from presence_actors.core.ids import ConnectionId, Namespace, Topic, UserId
 from presence_actors.core.instants import Instant, Now
@@ -52,7 +53,8 @@ class Machine:
 
     def handle(self, event: GatewayEvent, _now: Now) -> list[GatewayEffect]:
         """Record the event. Return the preset effects for a drain, and none otherwise."""
-        self.events.append(event)
+        if not isinstance(event, RefusalSent):
+            self.events.append(event)
         return self.effects if isinstance(event, DrainRequested) else []
 
     def deadline(self) -> Instant | None:

@@ -421,7 +421,7 @@ def test_a_join_with_the_project_key_is_not_the_previous_users() -> None:
     one = signed_in(line(identity=None, apikey="sb_publishable_x"))
     assert not one.say("3", "3", "realtime:den", "phx_join", {"access_token": None}).signed_out
     turn = one.say("4", "4", "realtime:hall", "phx_join", {"access_token": "sb_publishable_x"})
-    assert (turn.signed_out, turn.refused, turn.messages) == (True, ErrorCode.UNAUTHORIZED, [])
+    assert (turn.signed_out, turn.refused.code, turn.messages) == (True, ErrorCode.UNAUTHORIZED, [])
 
 
 def test_a_join_may_bring_another_user_for_all_channels() -> None:

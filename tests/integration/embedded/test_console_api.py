@@ -1,0 +1,215 @@
+"""The routes of the console on two nodes: what they tell, and whom."""
+
+import asyncio
+import json
+import logging
+import urllib.request
+
+import pytest
+
+from presence_actors.core.grants import Scope
+from presence_actors.embedded import Server
+from presence_actors.signing.tokens import mint
+from tests.command_line import run_here
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.mistakes import KEY, App, expired
+from tests.integration.serving import serving
+
+ROUTES = ("/v1/refusals", "/v1/webhooks", "/v1/triggers", "/v1/zone")
+
+
+def explainer(namespace="default"):
+    return mint("support", key=KEY, namespace=namespace, scopes=[Scope.EXPLAIN])
+
+
+async def listed(app, token):
+    found = (await app.get("/v1/refusals", token))["refusals"]
+    return sorted((one["user"] or "", one["code"]) for one in found)
+
+
+async def test_explain_has_her_refusals_from_another_gateway_and_the_log_has_no_name(caplog):
+    caplog.set_level(logging.DEBUG, "presence_actors.edge")
+    async with App() as app:
+        await app.join_with_a_wrong_permit("annika")
+        for _ in range(2):
+            assert (await app.say_hello(expired("annika")))["code"] == "token_expired"
+        late, wrong = (await app.get("/v1/explain?user=annika", explainer()))["refusals"]
+    assert wrong["message"] == "annika may not join table:ann; the permit opens table-ann"
+    assert (wrong["action"], wrong["target"], wrong["gateway"]) == (
+        "join",
+        "room:table:ann",
+        "a/g1",
+    )
+    assert (late["code"], late["count"]) == ("token_expired", 2)
+    assert "ClientRefused" in caplog.text
+    assert "ann" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/socket/websocket?vsn=2.0.0&token=",
+        "/socket/longpoll?token=",
+        "/v1/events?users=bob&token=",
+    ],
+)
+async def test_an_expired_token_is_listed_under_its_user_whatever_the_protocol(path):
+    async with App() as app:
+        headers = {"Upgrade": "websocket", "Connection": "Upgrade"} if "websocket" in path else {}
+        async with app.http.get(app.server.http_url + path + expired("ann"), headers=headers):
+            assert await listed(app, explainer()) == [("ann", "token_expired")]
+
+
+async def test_a_tenant_sees_its_own_and_only_an_operator_those_without_a_valid_token():
+    async with App() as app:
+        await app.join_with_a_wrong_permit("ann")
+        await app.join_with_a_wrong_permit("bea", namespace="other")
+        await app.say_hello(expired("ann", key=b"thirty-two bytes of a forger ..."))
+        await app.say_hello(expired("ann", aud="another-app"))
+        await app.connect_from("https://wrong.example")
+
+        assert await listed(app, explainer()) == [("ann", "forbidden")]
+        assert await listed(app, explainer("other")) == [("bea", "forbidden")]
+        unverified = [("", "forbidden_origin"), ("", "token_expired"), ("", "unauthorized")]
+        assert await listed(app, app.operator_token()) == [*unverified, ("ann", "forbidden")]
+        hers = (await app.get("/v1/explain?user=ann", app.operator_token()))["refusals"]
+        assert [one["code"] for one in hers] == ["forbidden"]
+
+        found = await app.until("/v1/webhooks", explainer("other"), lambda text: "bea" in text)
+        assert [(one["user"], one["answer"]) for one in found["webhooks"]] == [
+            ("bea", "status 200: thanks")
+        ]
+        await app.get("/v1/zone", explainer(), status=403)
+        zone = await app.get("/v1/zone", app.operator_token())
+        assert [(one["name"], one["connections"]) for one in zone["processes"]] == [
+            ("node-0", 0),
+            ("node-1", 2),
+        ]
+
+
+async def test_no_other_scope_opens_them_and_a_link_neither_writes_nor_lasts():
+    async with App() as app:
+        others = [scope for scope in Scope if scope not in (Scope.EXPLAIN, Scope.TRIGGER)]
+        revoked, link = explainer(), app.operator_token()
+        await app.kit.revoke("support")
+        await app.until("/v1/explain?user=support", link, lambda text: '"revoked_up_to": 1' in text)
+        for path in ROUTES:
+            await app.get(path, mint("shop", key=KEY, scopes=others), status=403)
+            await app.get(path, revoked, status=403 if path == "/v1/zone" else 401)
+            await app.get(path, link)
+        await app.get("/v1/users/ann/sessions", link, method="DELETE", status=401)
+        await app.get("/v1/heartbeat", link, method="POST", status=401)
+        await app.get("/v1/status", link, status=401)
+        assert (await app.say_hello(link))["code"] == "unauthorized"
+        other_tenant = link.replace(b"default".hex(), b"other".hex())
+        for wrong in (app.operator_token(ttl_s=-1), other_tenant, link[:-1], "console.é"):
+            await app.get("/v1/refusals", wrong, status=401)
+
+
+async def test_a_token_in_the_wrong_place_is_not_kept():
+    async with App() as app:
+        token = app.kit.token("ann", join=["lobby"])
+        await app.get(f"/v1/topics/{token[:100]}", token, status=403)
+        text = json.dumps(await app.get("/v1/refusals", explainer()))
+    assert "may not join or watch (a token)" in text
+    assert "eyJ" not in text
+
+
+@pytest.mark.slow
+async def test_forgetting_a_user_erases_what_the_console_has_of_her():
+    async with App() as app:
+        link = app.operator_token()
+        app.failing["annika"] = "no such user: annika"
+        await app.join_with_a_wrong_permit("annika")
+        await app.join_with_a_wrong_permit("bob")
+        await app.get("/v1/users?ids=annika", app.kit.token("eve", join=["lobby"]), status=403)
+        await app.until("/v1/webhooks", link, lambda text: "no such user" in text and "bob" in text)
+        old_token = app.kit.token("annika")
+
+        del app.failing["annika"]
+        await app.kit.forget("annika")
+        await app.say_hello(old_token)
+        await app.say_hello(expired("annika"))
+        await app.user("cho")
+        # Her last webhook, the `offline`, goes out before that of a later login.
+        await app.until("/v1/webhooks", link, lambda text: "cho" in text)
+        assert await listed(app, link) == [("bob", "forbidden")]
+        assert "annika" not in json.dumps(await app.get("/v1/webhooks", link))
+
+
+async def test_a_search_finds_parts_of_names_in_any_case_but_no_invisible_user():
+    async with App() as app:
+        link = app.operator_token()
+        await app.user("Zoë", "Café:1", "lobby")
+        await app.user("bob", "lobby")
+        await (await app.user("zoë2", "café:2")).set_intent("invisible")
+        await app.until("/v1/online/count", link, lambda text: '"count": 2' in text)
+        users = (await app.get("/v1/online?search=OE%CC%88", link))["users"]
+        assert [one["user"] for one in users] == ["Zoë"]
+        found = await app.until("/v1/rooms?search=AFÉ", link, lambda text: text.count("caf") == 0)
+        assert [one["room"] for one in found["rooms"]] == ["Café:1"]
+        assert (await app.get("/v1/rooms?search=room:", link))["rooms"] == []
+
+
+@pytest.mark.slow
+async def test_explain_says_whether_a_webhook_was_accepted_or_given_up(monkeypatch, tmp_path):
+    monkeypatch.setattr(
+        "presence_actors.core.replica.webhooks.delivery.NOTIFICATION_SPAN_MS_MAX", 500
+    )
+    async with App() as app:
+        app.failing["ann"] = "no such\n user"
+        await app.user("ann")
+        await app.user("bob")
+        for user, outcome in (("ann", "given up"), ("bob", "accepted")):
+            path, words = f"/v1/explain?user={user}", f"webhook {outcome}: online"
+            found = await app.until(path, explainer(), lambda text: words in text)  # noqa: B023
+            assert [one["reason"] for one in found["transitions"]].count("webhook_done") == 1
+        await app.join_with_a_wrong_permit("ann")
+        words = ("explain", "ann", "--url", app.server.url, "--token", explainer())
+        printed = " ".join((await asyncio.to_thread(run_here, *words)).stdout.split())
+    assert "failed at attempt 2; status 500: no such user" in printed
+    assert "a/g1 forbidden ann may not join table:ann; the permit opens table-ann" in printed
+
+
+@pytest.mark.slow
+def test_the_command_prints_an_operators_link_or_with_a_key_a_tenants(tmp_path):
+    states = {"PRESENCE_STATE_DIR": str(tmp_path / "state")}
+    (key := tmp_path / "key").touch(0o600)
+    key.write_bytes(KEY)
+
+    def bearer(*flags):
+        done = run_here("console", *flags, **states)
+        page, _, token = done.stdout.strip().partition("#token=")
+        assert page == f"{served.http_url}/", done
+        headers = {"Authorization": f"Bearer {token}"}
+        with urllib.request.urlopen(
+            urllib.request.Request(f"{page}v1/token", headers=headers)
+        ) as reply:
+            found = json.load(reply)
+        assert found["scopes"] == ["presence:read", "presence:list", "presence:explain"]
+        return found["namespace"], found["is_operator"]
+
+    with serving("--port", first_of_free_ports(1), "--jwt-key-file", key, **states) as served:
+        assert bearer() == ("default", True)
+        assert bearer("--ns", "shop", "--key-file", str(key)) == ("shop", False)
+        secret = str(next((tmp_path / "state").rglob("cluster_secret")))
+        assert bearer("--url", served.url, "--secret-file", secret) == ("default", True)
+        for flags, words in (
+            (("--url", served.url), "nothing to sign a link with"),
+            (("--ttl", "2d"), "up to 24h"),
+            (("--ns", "a/b"), "--ns 'a/b'"),
+        ):
+            done = run_here("console", *flags, **states)
+            assert (done.returncode, words in " ".join(done.stderr.split())) == (2, True), done
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("needs_scope", [False, True])
+def test_presence_watch_makes_nobody_online_unless_no_stream_opens(needs_scope):
+    with Server(reads_need_scope=needs_scope) as server:
+        done = run_here(
+            "watch", "eve", "--url", server.url, "--token", server.token("eve"), "--for", "10ms"
+        )
+        assert (done.returncode, "eve" in done.stdout) == (0, True), done
+        assert bool(server.backend.explain("eve")["transitions"]) is needs_scope
+        assert ("is online while this runs" in done.stderr) is needs_scope
