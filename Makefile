@@ -158,7 +158,7 @@ test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoen
 	$(PYTEST) -m "node and not long" tests/integration $(ARGS)
 
 # Without Chromium the tests are skipped with a message.
-test-browser: $(STAMP)  ## test the web page in headless Chromium
+test-browser: $(STAMP)  ## test the console and other pages in headless Chromium
 	$(PYTEST) -m "browser and not long" tests/integration $(ARGS)
 
 test-runtimes: $(STAMP) node-packages tests/runtimes/node_modules  ## test the TypeScript kit on workerd, Bun and Deno, and under Jest
@@ -231,6 +231,9 @@ bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (A
 
 bench-online: $(STAMP)  ## list 19,000 online users, and measure how long clients wait meanwhile (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_online $(ARGS)
+
+bench-console: $(STAMP)  ## open the console of 19,000 users in Chromium, and measure what it costs (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_console $(ARGS)
 
 bench-webhooks: $(STAMP)  ## let 5,000 of 19,000 users leave during a cut, and time their confirmations (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_webhooks $(ARGS)

@@ -202,7 +202,7 @@ class Server:
 
     @property
     def http_url(self) -> str:
-        """The URL of node 0's HTTP API and web page."""
+        """The URL of node 0's HTTP API and console."""
         return "http" + self.url.removeprefix("ws")
 
     @property

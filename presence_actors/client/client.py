@@ -78,6 +78,7 @@ from presence_actors.core.vocabulary import (
     Amend,
     Bye,
     ClientMessage,
+    CloseCode,
     Err,
     ErrorCode,
     Hello,
@@ -859,7 +860,9 @@ class PresenceClient:
         if view.session is not None:
             error = SessionLost(session=view.session, reason=reason)
             held: list[Room | Watch] = [*self._rooms.values(), *self._watches]
-            if not (self._connector.logout or any(map(_is_read, held))):
+            # A kick is the app's own act, and no mistake.
+            is_meant = self._connector.logout or code == CloseCode.KICKED
+            if not (is_meant or any(map(_is_read, held))):
                 self._warn("", str(code), reason)
         elif code == _UNAUTHORIZED:
             error = self._connector.logout or _token_refused(view.url, reason)

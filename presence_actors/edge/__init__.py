@@ -5,7 +5,7 @@
 `routes`      the table of all routes, with their scopes, handlers and answers
 `stock`       endpoints for stock Phoenix and Supabase clients
 `sockets`     accepts TCP connections and upgrades them to WebSockets
-`http`        the handlers of the HTTP API, and of the web page in `page/`
+`http`        the handlers of the HTTP API, and of the console in `page/`
 `driver`      turns connections into events, and effects into writes
 `auth`        verifies tokens, origins and hosts
 `webhooks`    posts notifications to an app server; runs in workers, not gateways

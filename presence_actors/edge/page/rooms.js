@@ -33,6 +33,8 @@ export function rooms(names, signal) {
     signal,
     onChanges(room, changes) {
       for (const change of changes.slice(-EVENTS_MAX)) log.noteChange(room, change)
+      // Otherwise one who leaves before the next reading of statuses would not be listed as offline.
+      for (const { previous } of changes) if (previous && seen.size < PEOPLE_MAX) seen.add(previous.key)
       log.noteSilence(viewsOf(stream).flatMap(({ silent = [] }) => silent))
     },
   })

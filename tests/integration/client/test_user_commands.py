@@ -20,6 +20,7 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Entry, Intent
 from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.embedded import Server
 from tests.command_line import run_here
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]
@@ -76,12 +77,12 @@ async def line_with(process: asyncio.subprocess.Process, words: str) -> str:
     pytest.fail(f"the command ended without {words!r}")
 
 
-def test_watch_shows_statuses_and_then_their_changes(cluster: Cluster) -> None:
+def test_watch_shows_statuses_and_then_their_changes() -> None:
     """Prints a table, then one line per change, and exits silently on Ctrl-C."""
 
     async def scenario() -> None:
-        async with cluster(1) as gateways:
-            url = gateways[0].url
+        async with Server(token_key=None) as server:
+            url = server.url
             process = await start("watch", "bob", "carol", "--url", url)
             assert "offline" in await line_with(process, "bob")
             async with connect(url, "dev:bob") as bob:

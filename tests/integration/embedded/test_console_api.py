@@ -1,14 +1,13 @@
 """The routes of the console on two nodes: what they tell, and whom."""
 
-import asyncio
 import json
 import logging
-import urllib.request
 
 import pytest
 
 from presence_actors.core.grants import Scope
 from presence_actors.embedded import Server
+from presence_actors.runtime.gateway_urls import get
 from presence_actors.signing.tokens import mint
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
@@ -166,7 +165,7 @@ async def test_explain_says_whether_a_webhook_was_accepted_or_given_up(monkeypat
             assert [one["reason"] for one in found["transitions"]].count("webhook_done") == 1
         await app.join_with_a_wrong_permit("ann")
         words = ("explain", "ann", "--url", app.server.url, "--token", explainer())
-        printed = " ".join((await asyncio.to_thread(run_here, *words)).stdout.split())
+        printed = " ".join(run_here(*words).stdout.split())
     assert "failed at attempt 2; status 500: no such user" in printed
     assert "a/g1 forbidden ann may not join table:ann; the permit opens table-ann" in printed
 
@@ -181,11 +180,7 @@ def test_the_command_prints_an_operators_link_or_with_a_key_a_tenants(tmp_path):
         done = run_here("console", *flags, **states)
         page, _, token = done.stdout.strip().partition("#token=")
         assert page == f"{served.http_url}/", done
-        headers = {"Authorization": f"Bearer {token}"}
-        with urllib.request.urlopen(
-            urllib.request.Request(f"{page}v1/token", headers=headers)
-        ) as reply:
-            found = json.load(reply)
+        found = json.loads(get(page, "/v1/token", token, silence_s=5)[1])
         assert found["scopes"] == ["presence:read", "presence:list", "presence:explain"]
         return found["namespace"], found["is_operator"]
 
