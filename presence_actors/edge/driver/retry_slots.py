@@ -3,7 +3,9 @@
 Every failed attempt costs CPU that an admission lacks, so slots that are too close prolong a storm.
 But nothing wakes a client early, so slots that are too far apart leave a gateway idle once it has
 recovered. Two bounds limit that: a lowest pace, and a longest delay that grows with the storm's
-age. Beyond that delay, the slots begin again at the present.
+age. Beyond that delay, the slots begin again at half of it. The nearer ones are taken already, so
+a client that got one of those would only be refused again. This way each of its refusals lasts
+longer than the one before, although the gateway does not know who it is.
 """
 
 from __future__ import annotations
@@ -53,10 +55,11 @@ class RetrySlots:
         self.note_admitted(0, now_ms)
         if now_ms > self._ends_ms:
             self._began_ms = now_ms
-        delay_ms_max = _DELAY_MS_START + _DELAY_PER_AGE * (now_ms - self._began_ms)
+        age_ms = now_ms - self._began_ms
+        delay_ms_max = min(self._delay_ms_max, _DELAY_MS_START + _DELAY_PER_AGE * age_ms)
         gap_ms = _MS_PER_S / min(self._per_s, max(_PER_S_MIN, _FACTOR * self._admitted))
         self._last_slot = max(self._last_slot, now_ms) + gap_ms
-        if self._last_slot > now_ms + min(delay_ms_max, self._delay_ms_max):
-            self._last_slot = now_ms + gap_ms
+        if self._last_slot > now_ms + delay_ms_max:
+            self._last_slot = now_ms + delay_ms_max / 2
         self._ends_ms = max(self._ends_ms, self._last_slot)
         return max(1, round(self._last_slot - now_ms))

@@ -130,4 +130,4 @@ def test_retries_follow_the_admissions_and_not_the_credit_that_nobody_used() -> 
 
 def test_retry_slots_are_spaced_and_wrap_around() -> None:
     queue = Stage(per_s=4).queue
-    assert [queue.assign_retry(0) for _ in range(5)] == [250, 500, 750, 1_000, 250]
+    assert [queue.assign_retry(0) for _ in range(5)] == [250, 500, 750, 1_000, 500]

@@ -82,3 +82,9 @@ def test_a_later_storm_begins_with_short_delays_again() -> None:
     slots = new_slots()
     longest = [max(slots.assign(now_ms) for _ in range(9_000)) for now_ms in (0, 5_000, 99_000)]
     assert longest == [8_000, 18_000, 8_000]
+
+
+def test_a_crowd_that_has_taken_all_slots_gets_no_near_one_twice() -> None:
+    slots = new_slots()
+    delays = [slots.assign(0) for _ in range(9_000)]
+    assert (min(delays[800:]), max(delays)) == (4_000, 8_000)
