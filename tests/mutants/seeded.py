@@ -385,8 +385,8 @@ MUTANTS: Final = (
     Mutant(
         "attach again on every beat while the own worker is not synced",
         "presence_actors/core/gateway/upstream/workers.py",
-        "is_better = not is_synced or best == self.own",
-        "is_better = True",
+        "if is_retiring else best == self.own",
+        "if is_retiring else True",
         "tests/unit/core/gateway/upstream/test_upstreams.py",
         "own_worker",
     ),

@@ -137,7 +137,7 @@ class Upstreams:
         is_lost = state.stream is not None and message.lost == (ours, state.stream.number)
         if is_lost or state.node != message.worker:
             self._leave(name)
-        state.note_ack(message, self._context.now.instant)
+        self.workers.note_ack(name, message)
         self.beats.note_ack(state, message)
 
     def receive(

@@ -46,6 +46,8 @@ class WorkerState:
         self.last_message_at: Instant | None = None
         #: When we sent the newest beat that it has answered, and how long the answer took.
         self.answered, self.round_trip_ms = Instant(0), 0
+        #: After it was silent or late: when it will have heard the other gateways too.
+        self.recovers_at = Instant(0)
         #: As of the last check while the worker was in use.
         self.contact = PeerState.HEARD
         self.ready: frozenset[ShardId] = frozenset()
@@ -118,6 +120,13 @@ class Workers:
                 self.by_name[name].upstreams.append(upstream)
 
     # Contact.
+
+    def note_ack(self, name: NodeName, ack: BeatAck) -> None:
+        """Record a worker's answer, which may be the first after a trouble."""
+        state, context = self.by_name[name], self._context
+        if state.node == ack.worker and self.finding(name) is not Finding.IN_TIME:
+            state.recovers_at = context.after(context.knobs.peer_silence_ms)
+        state.note_ack(ack, context.now.instant)
 
     def is_silent(self, name: NodeName) -> bool:
         """Return whether nothing has come from a worker for `peer_silence_ms`."""
@@ -195,12 +204,14 @@ class Workers:
         if self.by_name[current].contact is PeerState.LATE and is_synced:
             best = self.best(upstream)
             return best is not None and self.finding(best) is Finding.IN_TIME
-        if current in upstream.retiring:
-            best = self.best(upstream)
-            is_better = not is_synced or best not in upstream.retiring
-            return best is not None and is_better and upstream.shard in self.by_name[best].ready
-        if is_synced and (current == self.own or self.own not in upstream.candidates):
+        is_retiring = current in upstream.retiring
+        is_nearest = current == self.own or self.own not in upstream.candidates
+        if is_synced and is_nearest and not is_retiring:
             return False
         best = self.best(upstream)
-        is_better = not is_synced or best == self.own
-        return best is not None and is_better and upstream.shard in self.by_name[best].ready
+        if best is None or upstream.shard not in self.by_name[best].ready:
+            return False
+        # A worker that has just come back would report the others as silent, and so cause marks.
+        has_recovered = self._context.now.instant >= self.by_name[best].recovers_at
+        is_better = best not in upstream.retiring if is_retiring else best == self.own
+        return not is_synced or (is_better and has_recovered)

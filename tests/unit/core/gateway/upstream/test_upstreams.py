@@ -296,6 +296,16 @@ def test_a_gateway_does_not_return_to_a_silent_own_worker() -> None:
     assert (trial.chosen(), trial.upstream.number) == (W0, 2)
 
 
+def test_a_gateway_returns_to_a_worker_that_was_out_once_that_has_heard_the_others() -> None:
+    """Until then it reports them as silent, which would put a mark on all their users."""
+    trial = standing(W1, own_worker=W1)
+    streams_after(trial, 20, {W0: [0]})
+    streams_after(trial, 1, {W0: [0], W1: [0]})
+    assert trial.chosen() == W0
+    streams_after(trial, SILENCE // BEAT + 1, {W0: [0], W1: [0]})
+    assert trial.chosen() == W1
+
+
 def test_an_unsynced_own_worker_is_left_only_for_a_synced_replica() -> None:
     trial = standing(W1, own_worker=W1)
     assert streams_after(trial, 5, {W0: [], W1: []}) == {1}
