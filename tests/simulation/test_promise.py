@@ -327,6 +327,8 @@ SICK += (2000116, 2000144, 2000158, 3000115, 3000130, 3000176, 3000228, 4000044)
 SICK += (17,)
 # Pools. In the second, a machine returns from a cut without the code.
 SICK += (60, 68)
+# A gateway restarts behind a delay, which once counted as a further outage.
+SICK += (5000222,)
 
 
 @pytest.mark.slow

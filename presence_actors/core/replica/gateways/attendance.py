@@ -183,6 +183,10 @@ class Attendance:
         if (seat := self._seats.get(name_of(gateway))) is None:
             seat = self._seats[name_of(gateway)] = _Seat(gateway, now)
         self._follow_outages(seat, gateway, now, late_ms)
+        # A new incarnation's beats are of unknown age until they echo our clock.
+        is_dated = beat.timing is None or beat.timing.echo is not None
+        if is_dated and late_ms < self._knobs.peer_silence_ms:
+            seat.is_behind = False
         machine = self._roster.running.get(seat.node) if self._roster else None
         if machine and machine != seat.machine:
             seat.outages, seat.machine = 0, machine  # It has left them behind.
@@ -200,8 +204,6 @@ class Attendance:
             seat.note_outage(gateway, now, knobs)
         elif arrival is _Arrival.BEHIND and now < seat.forgiven_at:
             seat.put_off_forgiving(now, knobs)
-        if late_ms < knobs.peer_silence_ms:
-            seat.is_behind = False
         seat.heard_at = max(seat.heard_at, now - late_ms)
 
     # States.
