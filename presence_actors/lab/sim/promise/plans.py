@@ -147,6 +147,11 @@ def draw_promise(seed: int) -> RunPlan:
         at_ms = max(one.at_ms + one.span_ms for one in faults) + random.randrange(15_000, 60_000)
         span_ms = random.randrange(100, 5_000)
         crash = [PlannedFault(kind=FaultKind.RESTART, at_ms=at_ms, span_ms=span_ms, where=together)]
+        # The promise assumes that most clocks are right. Of two, only a node's memory can tell.
+        lost = {one.where[0] for one in faults if one.kind is FaultKind.MOVE and one.amount}
+        left, has_wrong_clock = {*machines} - lost, len(faults) < len(plan.faults)
+        if has_wrong_clock and len(left) < _FEW_NODES and left <= {*together}:
+            crash = []
     overload = PlannedFault(
         kind=FaultKind.OVERLOAD,
         at_ms=at_ms + random.choice([0, 0, 0, 10_000]),
