@@ -224,7 +224,7 @@ export interface Room<M = Meta> {
   /** The size of the room, or of the watched range. Undefined until the room is ready. */
   readonly count: Count | undefined
   readonly typing: Typing
-  /** Return the users in the room, each with their devices, oldest first. */
+  /** Return the users in the room, each with their devices: oldest first by `since`, and then by `ref`. */
   who(): Map<string, Entry<M>[]>
   onJoin(handler: (event: JoinEvent<M>) => void): Stop
   onUpdate(handler: (event: UpdateEvent<M>) => void): Stop

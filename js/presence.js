@@ -48,6 +48,8 @@ class Client extends Emitter {
   #releaseAmends
   /** The joins that a gateway accepted, or that wait for a permit: {topic: {meta, since}}. */
   #rooms = new Map()
+  /** When each unanswered join was first sent: {topic: time}. A repeat claims it, since the join may be visible. */
+  #joinsSent = new Map()
   #device
   #observed = new Map()
   _watches = new Set()
@@ -60,6 +62,7 @@ class Client extends Emitter {
     write: (text, { type, topic }) => {
       // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
       if (type === "unset") this.#rooms.delete(topic)
+      if (type === "set" && topic && !this.#joinsSent.has(topic)) this.#joinsSent.set(topic, this._now)
       this._connection.write(text)
     },
     onAnswer: (flight, answer) => this.#answered(flight, answer),
@@ -97,7 +100,10 @@ class Client extends Emitter {
       onFrame: (frame) => this.#receive(frame),
       onWelcome: () => this.#welcomed(),
       onNewToken: () => this._fire("replaced"),
-      onSessionLapsed: () => this.#rooms.forEach((room) => (room.since = undefined)),
+      onSessionLapsed: () => {
+        this.#joinsSent.clear()
+        for (const room of this.#rooms.values()) room.since = undefined
+      },
       onClosed: (refusal) => this.#closed(refusal),
       markStale: (since) => this.#markStale(since),
       clearStale: () => this.#clearStale(),
@@ -581,7 +587,7 @@ class Client extends Emitter {
     const instead = granted && { type: "set", topic, ...granted }
     const meta = this._meta(topic, before)
     if (meta) {
-      const since = (granted ?? about[0].frame).since || this.welcome.server_ms
+      const since = granted ? granted.since : this.#joinsSent.get(topic)
       this.#requests.enqueue({ type: "set", topic, meta, since }, waiting, instead)
     } else {
       // Another gateway may hold the entry for the grace period. Take it over and end it at once.
@@ -592,6 +598,7 @@ class Client extends Emitter {
 
   #answered({ frame, waiting, instead }, answer) {
     if (frame.type === "set") this.#refusedJoin = answer.target
+    this.#joinsSent.delete(frame.topic)
     // A refused `unset` counts as success, since the session is not in the room.
     if (answer.type === "ok" || frame.type === "unset") {
       for (const done of waiting) done()

@@ -20,7 +20,7 @@ import { relay } from "./lib/emitter.js"
 import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
 import { SteadyMeta, sortedText } from "./lib/metas.js"
 import { roomTopic, userOf, wrongName } from "./lib/names.js"
-import { resendMs } from "./lib/time.js"
+import { now, resendMs } from "./lib/time.js"
 import { connect } from "./presence.js"
 
 /** How long an unmounted holder still counts, so that a remount sends nothing. */
@@ -33,6 +33,9 @@ const ACTIVITIES = "activities"
 const LINK = "link"
 const NO_ROOM = { users: new Map(), view: { quality: "starting" } }
 const NO_TYPISTS = []
+
+/** Return whether an error is that of a limit, which passes when there is space. */
+const isOfLimit = (error) => error?.code === "too_many"
 
 /** Return whose token this is, as far as the page can tell. The gateway has the last word. */
 const identityOf = (token) => {
@@ -156,6 +159,7 @@ class SharedRoom {
     const { room } = this
     const before = (room.meta && this.#meta) ?? {}
     this.#meta = meta
+    if (!meta && room.meta) this.#hub.noteSpace()
     if (!meta) return room.meta && room.unset()
     const next = { ...room.meta }
     for (const key of Object.keys({ ...before, ...meta })) {
@@ -200,18 +204,29 @@ class SharedWatch {
   #holders = new Map()
   /** {holder: its source}, for the holders whose users have been asked for. */
   #asked = new Map()
+  /** Whether the next `sync` asks for the users that a limit has kept out. */
+  #hasSpace = false
   statuses = new Map()
   errors = new Map()
 
   constructor(hub) {
     this.#hub = hub
-    hub.client.onRefused(relay((error) => this.#note(this.errors, userOf(error.target), error)))
+    const onRefused = (error) => {
+      if (isOfLimit(error) && error.retryAfterMs) hub.noteSpace(error.retryAfterMs)
+      this.#note(this.errors, userOf(error.target), error)
+    }
+    hub.client.onRefused(relay(onRefused))
   }
 
   /** Ask again for the users that were refused. */
   retry() {
     this.#asked.clear()
     this.#hub.syncSoon(USERS)
+  }
+
+  useSpace() {
+    this.#hasSpace = [...this.errors.values()].some(isOfLimit)
+    if (this.#hasSpace) this.#hub.syncSoon(USERS)
   }
 
   sync(all) {
@@ -222,7 +237,7 @@ class SharedWatch {
       for (const user of known.keys()) if (!this.#holders.has(user)) known.delete(user)
     }
     // Make room first. A user that moves to another watch goes last, and so stays subscribed.
-    for (const watch of this.#watches.values()) keepOnly(watch, this.#holders)
+    for (const watch of this.#watches.values()) if (keepOnly(watch, this.#holders)) this.#hub.noteSpace()
     const bySource = grouped(holders, ({ source }) => [source])
     for (const [source, group] of bySource) this.#add(source, group)
     for (const [source, watch] of this.#watches) {
@@ -232,14 +247,15 @@ class SharedWatch {
       this.#watches.delete(source)
     }
     this.#asked = new Map(holders.map((holder) => [holder, holder.source]))
+    this.#hasSpace = false
   }
 
   #add(permit, holders) {
     const watch = this.#watches.get(permit) ?? this.#open(permit)
     const users = holders.flatMap((holder) => {
       const wasAsked = this.#asked.has(holder) && this.#asked.get(holder) === permit
-      const isRefused = (user) => wasAsked && this.errors.get(user)?.retrying === false
-      return holder.users.filter((user) => !watch.users.has(user) && !isRefused(user))
+      const isFinal = (error) => wasAsked && error?.retrying === false && !(this.#hasSpace && isOfLimit(error))
+      return holder.users.filter((user) => !watch.users.has(user) && !isFinal(this.errors.get(user)))
     })
     if (users.length) watch.add(users, { permit, retry: true })
   }
@@ -311,7 +327,12 @@ const grouped = (items, keysOf) => {
 
 const topicsOf = ({ topic, topics = [topic] }) => topics
 
-const keepOnly = (watch, wanted) => watch.remove([...watch.users].filter((user) => !wanted.has(user)))
+/** Remove the other users from a watch, and return how many they were. */
+const keepOnly = (watch, wanted) => {
+  const others = [...watch.users].filter((user) => !wanted.has(user))
+  watch.remove(others)
+  return others.length
+}
 
 /** The client of one provider, and all that its hooks hold. It connects for the first holder. */
 class Hub {
@@ -324,6 +345,8 @@ class Hub {
   /** The topics whose holders have changed, and the holders that have something to read. */
   #unsynced = new Set()
   #changed = new Set()
+  /** The next attempt for what a limit has kept out: {at, timer}. */
+  #space
   rooms = new Map()
   watch
   activities
@@ -377,7 +400,8 @@ class Hub {
     }
     if (this.#holders.size) return
     this.client?.close()
-    this.client = this.error = undefined
+    clearTimeout(this.#space?.timer)
+    this.client = this.error = this.#space = undefined
   }
 
   #connect() {
@@ -448,8 +472,24 @@ class Hub {
   }
 
   #leave(topic) {
-    this.rooms.get(topic)?.room.leave().catch(() => {})
+    const room = this.rooms.get(topic)?.room
+    // A room that was refused took no space.
+    if (room?.meta || room?._shared._wasAccepted) this.noteSpace()
+    room?.leave().catch(() => {})
     this.rooms.delete(topic)
+  }
+
+  /** Ask again for what a limit has kept out: once for all that ends in this time, or after it. */
+  noteSpace(ms = LINGER_MS) {
+    const at = now() + ms
+    if (this.#space?.at <= at) return
+    clearTimeout(this.#space?.timer)
+    const useSpace = () => {
+      this.#space = undefined
+      for (const room of this.rooms.values()) if (isOfLimit(room.error)) room.retry()
+      this.watch?.useSpace()
+    }
+    this.#space = { at, timer: setTimeout(useSpace, ms) }
   }
 
   notify(topic) {

@@ -11,6 +11,7 @@ Each `Server` is a world of its own. An app with several web workers therefore r
 
 import asyncio
 import contextlib
+import inspect
 import os
 import secrets
 import threading
@@ -50,6 +51,9 @@ _POLL_SECONDS: Final = 0.02
 #: How long a replica may take to learn of a command that another has answered.
 _SPREAD_SECONDS: Final = 1.0
 _DAY_SECONDS: Final = 86_400
+_PERMISSIONS: Final = ("join", "watch", "say", "users")
+#: Stands for the webhook until `set_webhook`. Nothing can listen on this port.
+_NO_RECEIVER: Final = "http://127.0.0.1:0/"
 
 
 class Server:
@@ -70,6 +74,7 @@ class Server:
             users then show, and its blocks and revocations are gone.
         options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`. With
             `times="quick"`, those of `knobs` that differ from their defaults override the preset.
+            `webhook=True` turns webhooks on, and leaves their URL to `set_webhook`.
     """
 
     def __init__(
@@ -88,6 +93,8 @@ class Server:
             raise UsageError(f"nodes = {nodes}: must be at least 1")
         folder = None if data in (None, NO_DATA) else str(Path(data).expanduser().absolute())
         options = {"metrics_port": 0, **options, "faults": True}
+        if options.get("webhook") is True:
+            options["webhook"] = _NO_RECEIVER
         self._config = ClusterConfig(nodes=nodes, port=port, data=folder or NO_DATA, **options)
         if self._config.times is not Times.DEFAULT:
             knobs = self._config.times.knobs(**self._config.knobs.changes_from(Knobs()))
@@ -231,13 +238,15 @@ class Server:
     ) -> blocking.PresenceClient:
         """Return a user's blocking client of one node, for a `with` block. It may see everything.
 
-        Takes the options of `presence_actors.client.blocking.connect`, such as `device`.
+        Takes the options of `presence_actors.client.blocking.connect`, such as `device`, and the
+        arguments of `token`, such as `keep`. With rooms or users, it may see only those.
         """
         url = self.urls[self._zone.require_node(node)]
-        everything = ["*"] if self._config.closed else None
-        token = partial(
-            self.backend.token, user, join=everything, users=everything, profile=profile
-        )
+        names = inspect.signature(self.backend.token).parameters.keys() & options.keys()
+        claims = {name: options.pop(name) for name in names}
+        if self._config.closed and all(claims.get(name) is None for name in _PERMISSIONS):
+            claims |= {"join": ["*"], "users": ["*"]}
+        token = partial(self.backend.token, user, profile=profile, **claims)
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})
         self._clients.callback(client.close)
@@ -271,6 +280,24 @@ class Server:
                 raise TimeoutError(f"{user} {instead}, after {timeout_s:g} s")
             time.sleep(_POLL_SECONDS)
 
+    def set_webhook(self, url: str) -> None:
+        """Post webhooks to this URL from now on, for an app that has its port only once it runs.
+
+        Those that were due before count as failed, and are tried again.
+
+        Raises:
+            PresenceError: The URL is invalid, or the server was started without `webhook`.
+        """
+        if not (self._config.webhook and url):
+            raise UsageError(
+                "set_webhook needs a URL, and a server with webhooks",
+                remedy="start it with webhook=True",
+            )
+        ClusterConfig(webhook=url).check()
+        self._config = msgspec.structs.replace(self._config, webhook=url)
+        for worker in self._zone.workers:
+            self._call(partial(worker.redirect_webhooks, url))
+
     def fire(
         self,
         id: str,  # noqa: A002  # its name
@@ -287,8 +314,11 @@ class Server:
             UsageError: The server has no webhook, or not exactly one armed trigger has the id.
             PresenceError: The app has not answered with 2xx. The trigger stays armed.
         """
-        if not (url := self._config.webhook):
-            raise UsageError("the server has no webhook", remedy="give the app's URL as webhook=")
+        if (url := self._config.webhook) in ("", _NO_RECEIVER):
+            raise UsageError(
+                "the server has no webhook",
+                remedy="give the app's URL as webhook=, or to set_webhook",
+            )
         with Backend(self.urls, key=self.token_key, namespace=namespace) as tenant:
             found = _armed(tenant, id, are_some=True)
             if not found:

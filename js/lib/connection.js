@@ -16,6 +16,7 @@ import { now } from "./time.js"
 
 /** @typedef {"waiting" | "connecting" | "greeting" | "standing" | "suspended" | "ended"} Phase */
 /** @typedef {import("./errors.js").Refusal} Refusal */
+/** @typedef {{ session?: string, resume: number, until: number }} Handover */
 /** @typedef {WebSocket & { _gateway: string, _hasOpened?: boolean, _error?: string }} Socket */
 
 /**
@@ -67,7 +68,8 @@ const socketsOf = (url) => (/^[^?]*\/ws(\?|$)/.test(url) ? [url] : [url.replace(
  */
 const noConnection = (url, cause) => {
   const origin = globalThis.location?.origin
-  const allowed = origin ? `, and that it allows this page with --origin ${origin}` : ""
+  const hasNone = origin === "null" || origin?.startsWith("file:")
+  const allowed = origin ? `, and that it allows this page with ${hasNone ? "a key and --origin '*'" : `--origin ${origin}`}` : ""
   const what = `cannot connect to ${url.split("?")[0]}${cause ? ` (${cause})` : ""}`
   return `${what}: check that a gateway runs there, that any proxy passes WebSockets${allowed}`
 }
@@ -111,6 +113,8 @@ export class Connection {
   phase = "waiting"
   /** @type {any} The last welcome. */
   welcome = null
+  /** @type {((token: string) => Handover | undefined) | undefined} Gives the next hello the session of the tab's last page. */
+  inherit
 
   /**
    * @param {string | string[]} urls
@@ -160,8 +164,9 @@ export class Connection {
     return { session: this.#session, resume: this.#resume, until }
   }
 
-  /** @param {Partial<Connection["handover"]>} handover That of the tab's last page. */
-  takeOver({ session, resume = 0, until = 0 }) {
+  /** @param {Partial<Handover>} handover */
+  #takeOver({ session, resume = 0, until = 0 } = {}) {
+    this.inherit = undefined
     this.#session = session
     // A skipped number makes the gateway end the rooms that this page does not join.
     this.#resume = resume + 1
@@ -321,6 +326,7 @@ export class Connection {
       const token = await this.tokens.forHello()
       if (socket !== this.#attempt) return
       if (token === LATE) return await this.#redialWithToken(socket)
+      if (this.inherit) this.#takeOver(this.inherit(`${token}`))
       this.#dropLapsedSession()
       const session = this.#session
       socket.send(textOf({ type: "hello", token, session, resume: session && ++this.#resume, ...this.#owner.hello() }))

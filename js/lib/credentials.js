@@ -561,7 +561,9 @@ export class Permits {
       const cause = /** @type {Error | undefined} */ (error)?.message
       permit.error = text ? cause : `no permit: ${cause}`
       const wasLate = !last && permit.isRenewable && this.#isExpiring(expiryOf(text))
-      const isRefused = text ? !wasLate : error instanceof Denied || error instanceof LoggedOut
+      // The limit on permits passes when others are no longer in use.
+      const isFull = error instanceof PresenceError && error.code === "too_many"
+      const isRefused = text ? !wasLate && !isFull : error instanceof Denied || error instanceof LoggedOut
       permit.failures = isRefused ? 0 : permit.failures + 1
       if (last && last === permit.text) Object.assign(permit, { text: undefined, expiry: 0 })
     }

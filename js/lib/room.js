@@ -99,13 +99,13 @@ export class Room extends Emitter {
 
   who() {
     const users = new ByName()
-    const entries = [...this.entries.values()].sort((a, b) => a.since - b.since)
+    const entries = [...this.entries.values()].sort((a, b) => a.since - b.since || (a.ref < b.ref ? -1 : 1))
     for (const entry of entries) users.set(entry.key, [...(users.get(entry.key) ?? []), entry])
     return users
   }
 
   set(meta = {}) {
-    return this.#client._request({ type: "set", topic: this.topic, meta, since: this.#client._now })
+    return this.#client._request({ type: "set", topic: this.topic, meta })
   }
 
   /** @param {object} meta */

@@ -102,6 +102,43 @@ test("the page after a login as another user starts its own session", async () =
   assert.deepEqual([(await peer.open()).session, peer.links], [undefined, []])
 })
 
+const jwt = (claims) => `e30.${btoa(JSON.stringify(claims))}.signature`
+
+test("two clients of a page each continue their own session, whichever connects first", async () => {
+  const tokens = ["acme", "initech"].map((ns) => jwt({ sub: "alice", ns }))
+  const first = [load({ token: () => tokens[0] }), new Peer("ws://one", { token: () => tokens[1] })]
+  for (const [index, peer] of first.entries()) await peer.stand({ session: `s${index}` })
+  fire("pagehide")
+  assert.doesNotMatch(sessionStorage.getItem("presence-actors ws://one/ws"), /signature/)
+  const next = [load({ token: () => tokens[1] }), new Peer("ws://one", { token: () => tokens[0] })]
+  assert.deepEqual([(await next[0].open()).session, (await next[1].open()).session], ["s1", "s0"])
+})
+
+test("two clients of one user are told apart by the order in which the page makes them", async () => {
+  const first = [load(), new Peer("ws://one")]
+  for (const [index, peer] of first.entries()) await peer.stand({ session: `s${index}` })
+  fire("pagehide")
+  for (const { client } of first) client.close()
+  const next = [load(), new Peer("ws://one")]
+  assert.deepEqual([(await next[1].open()).session, (await next[0].open()).session], ["s1", "s0"])
+})
+
+test("a page continues the session that the client of an earlier release has left", async () => {
+  sessionStorage.setItem("presence-actors ws://one/ws", JSON.stringify({ session: "old", resume: 3, until: Date.now() + 1 }))
+  const { session, resume } = await load().open()
+  assert.deepEqual([session, resume], ["old", 5])
+})
+
+test("a page from a file is told an option that the service takes", async () => {
+  for (const origin of ["file://", "null"]) {
+    globalThis.location = { origin }
+    const peer = load()
+    await peer.lose()
+    assert.match(peer.links[0].reason, /a key and --origin '\*'$/)
+  }
+  delete globalThis.location
+})
+
 test("a waiting client dials at once when the tab or the network returns", async () => {
   for (const type of ["visibilitychange", "online"]) {
     const peer = load()

@@ -330,3 +330,14 @@ test("plain words from a function that has given a JWT are a failure, and its pe
   await peer.pass(1_250)
   assert.deepEqual(types(peer.said()), ["permit"])
 })
+
+test("a permit beyond the connection's limit is shown again, since others may go out of use", async () => {
+  const peer = new Peer()
+  await peer.stand({ heartbeat_ms: 60_000 })
+  peer.client.observe("team", { permit: () => "permit", retry: true })
+  await peer.pass(0)
+  await peer.tell({ type: "err", id: peer.said()[0].id, code: "too_many", message: "full" })
+  peer.said()
+  await peer.pass(2_000)
+  assert.deepEqual(peer.said().map(({ type }) => type), ["permit"])
+})

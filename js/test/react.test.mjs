@@ -136,6 +136,42 @@ test("a refused room gives one warning, since a hook cannot tell whether its err
   assert.match(warnings[0], /^presence-actors: .*join.*table:ann.* \(forbidden\)$/)
 })
 
+test("what the limit on subscriptions has kept out loads when a long list closes", async () => {
+  const members = h(Friends, { id: "members", users: Array.from({ length: 2_100 }, (_, index) => `member${index}`) })
+  const chat = [h(Members, { room: "chat", meta: {} }), h(Friends, { users: ["zoe"] })]
+  const { rerender } = render(app(members))
+  await eventually(() => assert.match(screen.getByTestId("members").textContent, /^too_many/))
+  rerender(app(members, ...chat))
+  await shows("chat", "too_many")
+  await shows("friends", "too_many: zoe unknown")
+  rerender(app(null, ...chat))
+  await shows("chat", "complete: alice")
+  await shows("friends", "zoe offline")
+})
+
+test("a room beyond the limit on joins is joined when another is only watched", async () => {
+  const rooms = (first) => Array.from({ length: 101 }, (_, index) => h(Members, { room: `seat${index}`, meta: index < first ? undefined : {} }))
+  const { rerender } = render(app(...rooms(0)))
+  await shows("seat100", "too_many")
+  rerender(app(...rooms(1)))
+  await shows("seat100", "complete: alice")
+})
+
+test("users beyond a quota load after the wait that the gateway names", async () => {
+  const gateway = new FakeGateway()
+  let refusals = 1
+  class Limited extends gateway.options.WebSocket {
+    send(text) {
+      const { id, type } = JSON.parse(text)
+      if (type !== "sub" || refusals-- < 1) return super.send(text)
+      queueMicrotask(() => this.onmessage({ data: JSON.stringify({ type: "err", id, code: "too_many", retry_after_ms: 400 }) }))
+    }
+  }
+  render(h(PresenceProvider, { ...gateway.options, WebSocket: Limited }, h(Friends, { users: ["zoe"] })))
+  await shows("friends", "too_many: zoe unknown")
+  await shows("friends", "zoe offline")
+})
+
 test("an activity lasts as long as its component, and equal data send nothing", async () => {
   const Game = ({ text }) => h("p", { "data-testid": "game" }, useActivity("game", text && { text }).error?.code)
   const { statuses } = other("witness").watch("alice")

@@ -216,9 +216,9 @@ class Room:
         self.topic = room.topic
         self.stream: EventStream[RoomEvent] = EventStream(loop, room.stream)
 
-    def who(self) -> dict[str, list[Entry]]:
-        """Return the users in the room by name, with one entry per device."""
-        return self._loop.call(self._room.who)
+    def who(self, *, oldest_first: bool = False) -> dict[str, list[Entry]]:
+        """Return the users in the room, with one entry per device: by name, or by age."""
+        return self._loop.call(lambda: self._room.who(oldest_first=oldest_first))
 
     @property
     def entries(self) -> dict[str, Entry]:

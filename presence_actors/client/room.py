@@ -94,10 +94,15 @@ class Room:
         self.keys: KeyRange | None = None
         self.stream: EventStream[RoomEvent] = EventStream(topic)
 
-    def who(self) -> dict[str, list[Entry]]:
-        """Return the users in the room by name, with one entry per device."""
-        who = self._session.machine.who(self.topic)
-        return ByName({str(user): entries for user, entries in who.items()})
+    def who(self, *, oldest_first: bool = False) -> dict[str, list[Entry]]:
+        """Return the users in the room, with one entry per device.
+
+        They are sorted by name, or with `oldest_first` as in JavaScript: by `since`, then `ref`.
+        """
+        who = list(self._session.machine.who(self.topic).items())
+        if oldest_first:
+            who.sort(key=lambda item: (item[1][0].since, item[1][0].ref))
+        return ByName({str(user): entries for user, entries in who})
 
     @property
     def entries(self) -> dict[str, Entry]:

@@ -135,7 +135,8 @@ class EdgeServer:
         self._host = host
         self._port = port
         self._pool = pool
-        cors = CorsPolicy(check_origins(allowed_origins), gateway_urls)
+        origins = check_origins(allowed_origins, is_open=driver.verifier.is_open)
+        cors = CorsPolicy(origins, gateway_urls)
         self._proxies = Proxies(proxies)
         self._lease_ms = lease_ms
         api = Api(

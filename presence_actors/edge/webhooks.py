@@ -97,7 +97,7 @@ class WebhookSender:
         answered: Callable[[NoticeAnswered], None],
         clock: Clock | None = None,
     ) -> None:
-        self._url = url
+        self.url = url
         self._keys = keys
         self._answered = answered
         self._clock: Clock = clock if clock is not None else SystemClock()
@@ -146,7 +146,7 @@ class WebhookSender:
         try:
             # Do not follow redirects: the signed body must go to the configured URL only.
             async with self._session.post(
-                self._url, data=body, headers=headers, allow_redirects=False
+                self.url, data=body, headers=headers, allow_redirects=False
             ) as response:
                 text = await _start_of(response)
                 return msgspec.structs.replace(self._answer_in(response, notify), text=text)

@@ -204,7 +204,7 @@ def require_valid_edge(settings: Settings) -> None:
     config = settings.config
     verifier = TokenVerifier.of(config, *settings.token_keys)
     verifier.check_files()
-    check_origins(settings.allowed_origins)
+    check_origins(settings.allowed_origins, is_open=verifier.is_open)
     if verifier.is_open and not is_loopback(config.host):
         raise ConfigError(
             "host",

@@ -149,6 +149,11 @@ class HostedWorker(HostedSeat):
         if self._webhooks is not None:
             await self._webhooks.close()
 
+    def redirect_webhooks(self, url: str) -> None:
+        """Post further webhooks to another URL."""
+        if self._webhooks is not None:
+            self._webhooks.url = url
+
     def set_directory(self, directory: Directory) -> int:
         """Apply a directory. The first one tells which files belong to other workers here."""
         here = self.process.ray_node

@@ -340,7 +340,12 @@ OPTIONS: Final = (
     _provider(
         "idp_scope_prefix", "scope_prefix", TEXT, "Its scopes' prefix in place of `presence:`."
     ),
-    Option("origin", TEXTS, "A web origin that may connect; repeatable.", field="allowed_origins"),
+    Option(
+        "origin",
+        TEXTS,
+        "A web origin that may connect, such as https://*.app.example; repeatable.",
+        field="allowed_origins",
+    ),
     Option(
         "public_url", TEXT, "Public URL of gateways behind proxies; {n} is the gateway's index."
     ),

@@ -194,8 +194,8 @@ class Requests:
     ) -> list[SessionEffect]:
         """Send a request, or queue it while disconnected or while a retry is pending.
 
-        A join carries the server time, if known. Otherwise a join that is resent after a lost
-        answer would get a later `since`.
+        The gateway dates a join. Only one that is resent after a lost answer claims a time, since
+        it may be visible already.
         """
         refusal = self._refusal(message)
         if refusal is not None:
@@ -204,7 +204,6 @@ class Requests:
         match message:
             case Set(topic=str(topic)) if topic not in self._rooms:
                 self._rooms[topic] = _Room(since=now)
-                flight.message = msgspec.structs.replace(message, since=now)
             case Intent():
                 flight.message = msgspec.structs.replace(message, made=now)
                 # One that waits would follow this intent, and overwrite its newer text.
@@ -412,10 +411,16 @@ class Requests:
             if isinstance(flight.message, Unset) and flight.message.topic not in self._rooms:
                 unset = msgspec.structs.replace(flight.message, age_ms=idle_ms)
                 self._restate_unset(flight, unset, resumed=resumed)
+        repeated = {
+            one.message.topic
+            for one in before.values()
+            if one.repeated and isinstance(one.message, Set)
+        }
         for topic, room in self._rooms.items():
-            if not resumed:
+            is_new = not resumed or (room.meta is None and topic not in repeated)
+            if is_new:
                 room.since = now
-            self._restate_room(topic, room, before)
+            self._restate_room(topic, room, before, is_new=is_new)
         self._restate_subs(before)
         self._restate_intent(before, now, at)
         return [*resolves, *self.send_unsent()]
@@ -552,7 +557,9 @@ class Requests:
         for flight in kept:
             self._enqueue(flight)
 
-    def _restate_room(self, topic: str, room: _Room, before: dict[int, _InFlight]) -> None:
+    def _restate_room(
+        self, topic: str, room: _Room, before: dict[int, _InFlight], *, is_new: bool
+    ) -> None:
         requests = [
             request
             for flight in before.values()
@@ -560,8 +567,10 @@ class Requests:
             for request in flight.requests
         ]
         # Omit the status, which belongs to the device and was already sent.
-        message = Set(topic=topic, meta=self._desired_meta(topic, room, before), since=room.since)
-        self._enqueue(_InFlight(message, requests, standing=room.meta is not None))
+        since = None if is_new else room.since
+        message = Set(topic=topic, meta=self._desired_meta(topic, room, before), since=since)
+        standing = room.meta is not None
+        self._enqueue(_InFlight(message, requests, repeated=not is_new, standing=standing))
 
     def _restate_unset(self, flight: _InFlight, unset: Unset, *, resumed: bool) -> None:
         """Leave a room that was joined on an earlier connection.

@@ -1,7 +1,7 @@
 """Checks the Origin, Host and Authorization headers, without the libraries that JWTs need.
 
-A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
-exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
+A browser sends the page's origin with every WebSocket request and scripts cannot change it, so a
+comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
 reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
 page rebound to 127.0.0.1 still sends its own host name. A proxy may send a loopback name for any
 client, so the addresses that it reports must be loopback too.
@@ -38,6 +38,10 @@ _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 #: The clients in a header `Forwarded` (RFC 7239).
 _FORWARDED_CLIENT: Final = re.compile(r'\bfor="?([^",;\s]+)', re.IGNORECASE)
+#: Admits every origin, also `file://` and `null`. Any site can make a frame that sends `null`.
+_ANY: Final = "*"
+#: An origin whose host has only plain labels, so that each of its dots begins a parent domain.
+_WITH_LABELS: Final = re.compile(r"(https?)://((?:[a-z0-9_-]{1,63}\.){1,32})([a-z0-9-]+(?::\d+)?)")
 _ORIGIN: Final = re.compile(r"(?!wss?:|file:|ftp:)[a-z][a-z0-9+.-]*://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
@@ -99,31 +103,64 @@ def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[
 
     A request without an origin is not from a browser, so only its token counts. Otherwise the
     origin must be this server (with either scheme, since a proxy may terminate TLS), or match an
-    entry of `allowed` exactly.
+    entry of `allowed`: exactly, or as a subdomain of a pattern.
 
     >>> origin_allowed("http://good.example", host="h:1", allowed={"http://good.example"})
     True
     >>> origin_allowed("http://good.example.evil", host="h:1", allowed={"http://good.example"})
     False
     """
-    if origin is None or origin in allowed:
+    if origin is None or origin in allowed or _ANY in allowed:
         return True
-    return host is not None and origin in (f"http://{host}", f"https://{host}")
+    if host is not None and origin in (f"http://{host}", f"https://{host}"):
+        return True
+    return any(pattern in allowed for pattern in _patterns_of(origin))
 
 
-def check_origins(origins: Collection[str]) -> frozenset[str]:
+def _patterns_of(origin: str) -> list[str]:
+    """Return the patterns that admit an origin.
+
+    >>> _patterns_of("https://a.app.example:8443")
+    ['https://*.app.example:8443', 'https://*.example:8443']
+    """
+    if (found := _WITH_LABELS.fullmatch(origin)) is None:
+        return []
+    scheme, labels, last = found.groups()
+    return [f"{scheme}://*{labels[at:]}{last}" for at, sign in enumerate(labels) if sign == "."]
+
+
+def check_origins(origins: Collection[str], *, is_open: bool) -> frozenset[str]:
     """Return the origins as they are written, and as browsers send them.
 
+    Args:
+        origins: Each is like ``https://app.example``, ``capacitor://localhost``,
+            ``https://*.app.example`` or ``*``.
+        is_open: Whether the service lacks a key, so that only its origin keeps a page out.
+
     Raises:
-        ConfigError: An origin is not like ``https://app.example`` or ``capacitor://localhost``.
+        ConfigError: An origin has none of these forms, or would open such a service to all sites.
     """
     allowed = set(origins)
     for origin in origins:
+        if origin == _ANY and is_open:
+            reason = "needs a key, such as --jwt-key-file: otherwise any site could act as any user"
+            raise ConfigError("allowed_origins", origin, reason)
         try:
-            allowed.add(_as_browsers_send(origin))
+            if origin != _ANY:
+                allowed.add(_pattern(origin) if "://*." in origin else _as_browsers_send(origin))
         except ValueError as error:
             raise ConfigError("allowed_origins", origin, str(error)) from error
     return frozenset(allowed)
+
+
+def _pattern(origin: str) -> str:
+    """Return a pattern in the form of `_patterns_of`."""
+    patterns = _patterns_of(_as_browsers_send(origin.replace("://*.", "://any.", 1)))
+    domain = (urlsplit(patterns[0]).hostname or "").removeprefix("*.") if patterns else ""
+    # No top-level domain has one owner, and an address has no subdomains.
+    if ("." not in domain and domain != "localhost") or domain.rpartition(".")[2].isdigit():
+        raise ValueError("must have a domain of yours after the *, as https://*.app.example has")
+    return patterns[0]
 
 
 def _as_browsers_send(origin: str) -> str:
@@ -133,7 +170,10 @@ def _as_browsers_send(origin: str) -> str:
     if host and parts.scheme not in _DEFAULT_PORTS and _ORIGIN.fullmatch(origin):
         return origin  # That of an app or an extension, whose host no browser normalises.
     if not host or not _ORIGIN.fullmatch(origin) or origin != origin.lower():
-        raise ValueError("must be scheme://host[:port] in lower case, without path or wildcard")
+        raise ValueError(
+            "must be scheme://host[:port] in lower case and without a path, https://*.DOMAIN for "
+            "all subdomains, or * for all pages, also those from files"
+        )
     if ":" in host:
         host = f"[{ipaddress.IPv6Address(host)}]"
     elif not host.isascii():

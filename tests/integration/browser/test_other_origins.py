@@ -9,6 +9,7 @@ import pytest
 from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected
 from presence_actors.core.vocabulary import Snap
+from presence_actors.embedded import Server
 from presence_actors.signing.tokens import mint
 from tests.integration.browser.chromium import Chromium
 from tests.integration.edge.scripted import KEY, Gateway
@@ -49,3 +50,27 @@ async def test_a_page_reads_from_a_gateway_that_allows_its_origin(
         await page.look(_READ.format(url=closed.url, token=token))
         await page.until("the page was refused", "window.read")
         assert "Failed to fetch" in await page.look("window.read")
+
+
+_CONNECT = """
+  const headers = {{ Authorization: "Bearer {token}" }}
+  const read = fetch("{url}/v1/topics/lobby", {{ headers }}).then(({{ ok }}) => ok, () => false)
+  import("{url}/v1/presence.js")
+    .then(({{ connect }}) => new Promise(connect("{url}", {{ token: "{token}" }}).onLink))
+    .then(async ({{ state }}) => {{ window.outcome = [state, await read] }})
+"""
+
+
+async def test_a_page_from_a_file_connects_and_reads_only_if_all_origins_are_allowed(
+    browser_program: str, tmp_path: Path
+) -> None:
+    async with Chromium(browser_program, tmp_path / "profile") as page:
+        for origin, outcome in ("*", ["live", True]), ("https://*.app.example", ["lost", False]):
+            async with Server(allowed_origins=[origin]) as server:
+                script = _CONNECT.format(url=server.http_url, token=server.token("alice"))
+                (path := tmp_path / f"{outcome[0]}.html").write_text(f"<script>{script}</script>")
+                await page.open(path.as_uri())
+                await page.until(
+                    "it has tried", f"location.href.endsWith('{path.name}') && window.outcome"
+                )
+                assert await page.look("window.outcome") == outcome

@@ -11,6 +11,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import Gateway, Play
 from tests.integration.quick_zone import QuickZone
 from tests.project_files import ROOT
@@ -46,6 +47,25 @@ async def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones
         }.items():
             async with http.options(f"{url}/v1/stats", headers={"Origin": origin}) as answer:
                 assert answer.status == status
+
+
+async def test_a_pattern_of_origins_holds_for_sockets_and_for_reads(play: Play) -> None:
+    async with Gateway(key=b"k" * 32, allowed_origins=["https://*.app.example"]) as gateway:
+        for origin, is_allowed in (
+            ("https://a.app.example", True),
+            ("https://evilapp.example", False),
+        ):
+            headers = {"Origin": origin}
+            async with gateway.http.options(f"{gateway.url}/v1/stats", headers=headers) as answer:
+                assert (answer.headers.get("Access-Control-Allow-Origin") == origin) is is_allowed
+            dial = gateway.http.ws_connect(
+                f"{gateway.url}/ws", origin=origin, protocols=[SUBPROTOCOL]
+            )
+            if is_allowed:
+                await (await dial).close()
+            else:
+                with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                    await dial
 
 
 @pytest.mark.slow

@@ -201,3 +201,38 @@ def test_settings_override_the_preset_of_times():
         assert server._config.knobs == Knobs.quick(grace_connection_ms=200)
         server.connect("bob").open()
         assert server.wait_for("bob", "online").certain
+
+
+def test_a_client_of_a_test_takes_the_claims_of_a_token():
+    with Server(closed=True) as server:
+        with server.connect("eve", keep=["ticket:42"], device="mobile") as eve:
+            assert list(eve.join("anywhere").who()) == ["eve"]
+        with server.connect("eve", join=["lobby"]) as eve, pytest.raises(UsageError):
+            eve.join("anywhere")
+
+
+def test_a_webhook_can_be_set_once_the_app_has_its_port():
+    with (
+        Server(webhook=True, knobs=Knobs(webhook_debounce_ms=50)) as server,
+        WebhookReceiver(server.webhook_key).in_thread() as app,
+    ):
+        with pytest.raises(PresenceError, match="must be an address"):
+            server.set_webhook("app:8000")
+        server.set_webhook(app.url)
+        with server.connect("eve"):
+            until(lambda: app.accepted() == [("eve", "online")], within_s=10, what="the webhook")
+    with Server() as server, pytest.raises(UsageError, match="webhook=True"):
+        server.set_webhook(app.url)
+
+
+def test_the_oldest_member_comes_first_on_request():
+    with Server() as server, server.connect("zoe") as zoe, server.connect("ann") as ann:
+        zoe.join("table")
+        table = ann.join("table")
+        assert list(table.who()) == ["ann", "zoe"]
+        assert list(table.who(oldest_first=True)) == ["zoe", "ann"]
+
+
+def test_a_server_without_a_key_never_admits_all_origins():
+    with pytest.raises(PresenceError, match="needs a key"):
+        Server(token_key=None, allowed_origins=["*"]).start()

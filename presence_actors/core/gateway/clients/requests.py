@@ -209,7 +209,9 @@ class ClientRequests:
         self, connection_id: ConnectionId, session: Session, topic: Topic, message: Set
     ) -> None:
         gateway, enters = self._gateway, topic not in session.entries
-        claimed = message.since if message.since is not None else gateway.now.wall
+        # Earlier clients date a first join too, by a clock that lags if their page was busy.
+        is_first = self._connections.by_id[connection_id].is_first
+        claimed = gateway.now.wall if is_first or message.since is None else message.since
         # The previous gateway's clock may be ahead of ours.
         newest = gateway.now.wall + gateway.knobs.drift_ms_max
         start = WallMs(min(max(claimed, session.since), newest))

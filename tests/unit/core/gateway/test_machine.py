@@ -405,6 +405,16 @@ def test_a_set_that_is_refused_leaves_the_status_as_it_was(topic: str) -> None:
     assert entry_status(last_row(stage, OWN).status).word == "online"
 
 
+def test_a_join_on_a_session_s_first_connection_gets_the_gateway_s_time() -> None:
+    """A page that was busy while its welcome arrived has a late clock, and would seem older."""
+    stage = Stage()
+    alice = stage.connects("alice")
+    stage.says(alice, Hello())
+    stage.ticks()
+    message = Set(id=1, topic="room:lobby", since=WallMs(WALL + stage.at - 30))
+    assert only(stage.says(alice, message), alice) == Ok(id=1, since=WallMs(WALL + stage.at))
+
+
 def test_a_patch_changes_a_part_of_the_meta() -> None:
     """It follows RFC 7396 and keeps the join time."""
     stage = Stage()

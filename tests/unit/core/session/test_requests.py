@@ -152,7 +152,7 @@ def test_a_new_session_does_not_inherit_since() -> None:
     orders.answer(Ok(id=1, since=SINCE))
     orders.note_disconnected()
     assert orders.restate(resumed=False, reported_status="online", now=NOW) == [
-        Say(Set(id=2, topic="room:a", meta={}, since=NOW))
+        Say(Set(id=2, topic="room:a", meta={}))
     ]
 
 

@@ -97,17 +97,27 @@ def test_a_rebound_name_in_the_host_header_is_seen(header: str | None) -> None:
 def test_the_list_of_origins_is_what_browsers_send() -> None:
     """Anything else would never match, and is a mistake."""
     origins = ["https://app.example", "http://localhost:3000"]
-    assert check_origins(origins) == frozenset(origins)
+    assert check_origins(origins, is_open=True) == frozenset(origins)
 
 
 @pytest.mark.parametrize(
     "origin",
     [
-        "*",
         "app.example",
         "https://App.example",
         "https://app.example/",
-        "https://*.app.example",
+        "https://*",
+        "https://*.example",
+        "https://*.example.",
+        "https://*app.example",
+        "https://*-team.app.example",
+        "https://a.*.example",
+        "https://*.*.example",
+        "https://*.app.example/",
+        "https://*.0.0.1",
+        "capacitor://*.app.example",
+        "*.app.example",
+        "file://",
         "https://a@app.example",
         "ftp://app.example",
         "https://",
@@ -121,7 +131,7 @@ def test_the_list_of_origins_is_what_browsers_send() -> None:
 def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
     """The error names the setting."""
     with pytest.raises(ConfigError, match="allowed_origins"):
-        check_origins([origin])
+        check_origins([origin], is_open=False)
 
 
 @pytest.mark.parametrize(
@@ -131,11 +141,50 @@ def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
         ("http://a.example:80", "http://a.example"),
         ("http://a.example:443", "http://a.example:443"),
         ("https://bücher.example", "https://xn--bcher-kva.example"),
+        ("https://*.bücher.example:443", "https://*.xn--bcher-kva.example"),
         ("http://[0:0::1]:3000", "http://[::1]:3000"),
     ],
 )
 def test_an_origin_also_matches_the_form_that_browsers_send(written: str, sent: str) -> None:
-    assert check_origins([written]) == {written, sent}
+    assert check_origins([written], is_open=True) == {written, sent}
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_allowed"),
+    [
+        ("https://acme.app.example", True),
+        ("https://pr-7.acme.app.example", True),
+        ("http://acme.localhost:3000", True),
+        ("https://app.example", False),
+        ("https://.app.example", False),
+        ("https://evilapp.example", False),
+        ("https://acme.evil-app.example", False),
+        ("https://acme.appxexample", False),
+        ("https://acme.app.example.evil.example", False),
+        ("https://acme.app.example@evil.example", False),
+        ("https://evil.example/.app.example", False),
+        ("https://evil.example#.app.example", False),
+        ("https://evil.example:1.app.example", False),
+        ("https://acme.app.example\n", False),
+        ("https://acme.app.example:8443", False),
+        ("http://acme.app.example", False),
+        ("http://acme.localhost", False),
+        ("null", False),
+    ],
+)
+def test_s_cswsh_a_pattern_admits_subdomains_and_no_look_alike(
+    origin: str, *, is_allowed: bool
+) -> None:
+    allowed = check_origins(["https://*.app.example", "http://*.localhost:3000"], is_open=True)
+    assert origin_allowed(origin, host=HOST, allowed=allowed) is is_allowed
+
+
+def test_s_cswsh_only_a_service_with_a_key_may_admit_all_origins() -> None:
+    allowed = check_origins(["*"], is_open=False)
+    for origin in ("file://", "null", "https://elsewhere.example"):
+        assert origin_allowed(origin, host=HOST, allowed=allowed)
+    with pytest.raises(ConfigError, match="needs a key"):
+        check_origins(["https://app.example", "*"], is_open=True)
 
 
 def test_a_bearer_token_is_found_in_its_header() -> None:
