@@ -1,7 +1,8 @@
 """A delta-state last-writer-wins map, with its stamps, version vectors, rows and deltas.
 
-This package has no notion of users or actors, reads no clock and uses no randomness. The current
-time is always an argument. Start reading at `lww_map`, which states the merge rules.
+To use it alone, take `ReplicatedMap` (docs/crdt.md). The other modules read no clock and use no
+randomness: the current time is always an argument. None has a notion of users or actors. Start
+reading at `lww_map`, which states the merge rules.
 
 =================  ================================================================
 `hlc`              stamps, and the hybrid clock that issues them
@@ -37,6 +38,7 @@ from crdt.hlc import HybridClock, Origin, Stamp, pack_stamp, stamp_counter, stam
 from crdt.key_hash import KeyHasher
 from crdt.lww_map import LWWMap
 from crdt.packed_rows import PackedDelta, PackedRow, PackedRows
+from crdt.replicated_map import ReplicatedMap
 from crdt.rows import REMOVED, Key, Row, Rows, epoch_move, epoch_resume, pack_epoch
 from crdt.table.row_table import Handles
 from crdt.version_vector import Order, VersionVector
@@ -64,6 +66,7 @@ __all__ = [
     "PackedRow",
     "PackedRows",
     "Replaced",
+    "ReplicatedMap",
     "Row",
     "Rows",
     "SecretDiffers",

@@ -1,65 +1,28 @@
 """The CRDT alone: two maps with independent writes converge after they exchange deltas.
 
-You will see the rows of each side, how their version vectors compare, and that both end up equal,
-regardless of the order of the deltas and of duplicates.
+You will see what each side has, and that both end up equal, although one clock is wrong, one delta
+arrives twice and the others come in parts.
 
     python examples/crdt_only.py
 """
 
-from crdt import Delta, HybridClock, LWWMap, Origin, VersionVector, pack_epoch
+import time
 
-NOON = 1_700_000_000_000
+from crdt import ReplicatedMap
 
+left, right = ReplicatedMap(), ReplicatedMap(clock=lambda: time.time() + 0.9)
+left.set("bob", "here")
+right.set("alice", "writing")
+right.set("carol", "here too")
+print(f"apart:    left has {dict(left.items())}; right has {dict(right.items())}")
 
-class Side:
-    """One writer: a map, a clock and a unique name."""
+delta = right.delta_for(left.seen())
+print(f"to left:  {left.merge(delta)}, and the second time {left.merge(delta)}")
 
-    def __init__(self, name: str, *, ahead_ms: int) -> None:
-        self.origin = Origin(name)
-        self.wall_ms = NOON + ahead_ms
-        self.clock = HybridClock(drift_ms_max=2_000)
-        self.map = LWWMap(drift_ms_max=2_000)
+left.set("alice", "reading")  # It wins over the faster clock, since left has seen that write.
+left.delete("carol")
+while part := left.delta_for(right.seen(), limit=2):
+    print(f"to right: {right.merge(part)}")
 
-    def write(self, user: str, value: bytes, *, status: int = 1, resume: int = 0) -> None:
-        """Create a delta and apply it like a remote one. A map changes only through deltas."""
-        delta = self.map.put(
-            keys=[("room:lobby", user, "laptop")],
-            epochs=[pack_epoch(resume, 0)],
-            statuses=[status],
-            holders=[""],
-            values=[value],
-            origin=self.origin,
-            stamps=[self.clock.tick(self.wall_ms)],
-        )
-        self.map.apply(delta, wall_ms=self.wall_ms)
-
-    def news_for(self, seen: VersionVector) -> bytes:
-        """Return the encoded delta that a peer with the version vector `seen` is missing."""
-        # No `limit`: the peer takes over the whole vector, so it would never ask for rows left out.
-        rows, _, _ = self.map.missing(seen)
-        return Delta(seen, self.map.vector, rows, self.clock.last).encode()
-
-    def receive(self, news: bytes) -> int:
-        """Merge a peer's encoded delta, and return the number of rows that it has changed."""
-        delta = Delta.decode(news)
-        # Otherwise the next write here would lose to an earlier one from a clock that is ahead.
-        self.clock.observe(delta.clock, self.wall_ms)
-        return len(self.map.apply(delta, wall_ms=self.wall_ms))
-
-    def __str__(self) -> str:
-        return ", ".join(f"{row.key[1]}={row.value.decode()}" for row in self.map.live_rows())
-
-
-left, right = Side("left", ahead_ms=0), Side("right", ahead_ms=900)
-left.write("alice", b"reading", resume=1)  # The higher resume wins over right's later clock.
-right.write("alice", b"writing", resume=0)
-left.write("bob", b"here")
-right.write("carol", b"here too")
-print(f"apart:    left has {left}; right has {right}")
-print(f"vectors:  {left.map.vector.compare(right.map.vector).name.lower()}")
-for_left, for_right = right.news_for(left.map.vector), left.news_for(right.map.vector)
-for news in (for_left, for_left):
-    print(f"to left:  {left.receive(news)} rows changed")
-right.receive(for_right)
-print(f"together: left has {left}")
-print(f"equal:    {left.map.digest() == right.map.digest()}")
+print(f"together: right has {dict(right.items())}")
+print(f"equal:    {left.items() == right.items()}")

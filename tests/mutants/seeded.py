@@ -383,6 +383,22 @@ MUTANTS: Final = (
         "tests/unit/core/gateway/upstream/test_shared_stream.py",
     ),
     Mutant(
+        "return to a worker that still reports the others as silent",
+        "presence_actors/core/gateway/upstream/workers.py",
+        "(is_better and has_recovered)",
+        "is_better",
+        "tests/unit/core/gateway/upstream/test_upstreams.py",
+        "was_out",
+    ),
+    Mutant(
+        "count the last part of a delta without the parts before it",
+        "crdt/replicated_map.py",
+        "follows = after <= position and ",
+        "follows = ",
+        "tests/unit/crdt/test_replicated_map.py",
+        "another_copy",
+    ),
+    Mutant(
         "attach again on every beat while the own worker is not synced",
         "presence_actors/core/gateway/upstream/workers.py",
         "if is_retiring else best == self.own",

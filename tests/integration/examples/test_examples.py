@@ -16,8 +16,8 @@ pytestmark = pytest.mark.slow
 #: Expected output lines of the examples that need no cluster.
 ALONE = {
     "crdt_only.py": [
-        "vectors:  concurrent",
-        "together: left has alice=reading, bob=here, carol=here too",
+        "to left:  ['alice', 'carol'], and the second time []",
+        "together: right has {'alice': 'reading', 'bob': 'here'}",
         "equal:    True",
     ],
     "survive_partition.py": [
