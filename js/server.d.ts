@@ -39,6 +39,8 @@ export interface PermitOptions {
   profile?: Profile
   /** The rooms in which the user counts for triggers even while invisible. A permit must also `join` them. */
   keep?: Names
+  /** The rooms in which the user is an ordinary member even while invisible. A permit must also `join` them. */
+  visibleIn?: Names
 }
 
 export interface TokenOptions extends PermitOptions {

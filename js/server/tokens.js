@@ -15,7 +15,7 @@ const PERMIT = { aud: "presence-permit", charactersMax: 60 * 1024 }
 const PERMISSION_DAYS_MAX = 30
 const KEY_REMEDY = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 /** @type {(keyof PermitOptions)[]} */
-const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile", "keep"]
+const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile", "keep", "visibleIn"]
 
 export class Signer {
   #key
@@ -55,7 +55,7 @@ export class Signer {
     if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
       throw new UsageError(`a token for an open gateway has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
-    if (claims.presence_keep) throw new UsageError(`a token for an open gateway keeps no rooms; ${KEY_REMEDY}`)
+    if (claims.presence_keep) throw new UsageError(`a token for an open gateway has no keep and no visibleIn; ${KEY_REMEDY}`)
     return `dev:${claims.sub}`
   }
 
@@ -70,7 +70,7 @@ export class Signer {
     if (claims.presence_profile && !options.join) throw new UsageError("a permit's profile shows only in its rooms; name a room to join")
     const joined = new Set(claims.rooms?.join?.map(topicOf))
     const unjoined = claims.presence_keep?.find((room) => !joined.has(topicOf(room)))
-    if (unjoined) throw new UsageError(`the permit keeps "${unjoined}", which it does not open; add that room to join`)
+    if (unjoined) throw new UsageError(`the permit has "${unjoined}" in keep or visibleIn, but does not open it; add that room to join`)
     return signed(claims, await this.#key.load(), PERMIT)
   }
 
@@ -89,7 +89,7 @@ export class Signer {
    * @param {string} user
    * @param {PermitOptions} options
    */
-  #claims(user, { ttlMs = 3_600_000, tokenId, profile, keep = [], ...lists }) {
+  #claims(user, { ttlMs = 3_600_000, tokenId, profile, keep = [], visibleIn = [], ...lists }) {
     const { rooms, users } = permissions(lists)
     if (!Number.isFinite(ttlMs) || ttlMs < 1_000) throw new UsageError(`ttlMs = ${ttlMs}: give at least 1s, which is 1000`)
     if ((rooms || users) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
@@ -98,9 +98,15 @@ export class Signer {
     const iat = Math.floor(Date.now() / 1_000)
     const exp = iat + Math.floor(ttlMs / 1_000)
     const jti = tokenId === undefined ? undefined : stringOf(tokenId, "tokenId")
-    const kept = listOf(keep, "keep")
+    const visible = listOf(visibleIn, "visibleIn")
+    // Visible rooms are kept too, since a gateway of 0.4.0 reads only that claim.
+    const kept = [...new Set([...listOf(keep, "keep"), ...visible])]
     kept.forEach(topicOf)
-    const ours = { presence_profile: profileOf(profile), presence_keep: kept.length ? kept : undefined }
+    const ours = {
+      presence_profile: profileOf(profile),
+      presence_keep: kept.length ? kept : undefined,
+      presence_visible_in: visible.length ? visible : undefined,
+    }
     return { sub: userOf(user), iat, exp, ns: this.#namespace, rooms, users, jti, ...ours }
   }
 }

@@ -28,6 +28,7 @@ export const madeUp: StatusChange = { namespace: "n", user: "u", status: "away",
 
 export async function triggers(request: Request, perhaps: string | undefined) {
   await presence.permit("eve", { join: ["table-1"], keep: ["table-1"] })
+  await presence.token("eve", { visibleIn: ["table-*"] })
   await presence.whenGone("seat", { user: "eve", room: "table-1", afterMs: 30_000 })
   if (await presence.cancelWhenGone("game", { room: "table-1" })) console.log("ended")
   const cancel: () => Promise<void> = () => presence.cancelWhenGone("game", { room: "table-1" })

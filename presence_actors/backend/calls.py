@@ -162,13 +162,15 @@ class Signer:
         ephemeral: bool = False,
         profile: Mapping[str, object] | None = None,
         keep: Iterable[str] | None = None,
+        visible_in: Iterable[str] | None = None,
     ) -> str:
         """Return a login token for a user's clients.
 
         With any of the rooms to `join`, `watch` or `say` something in, or the `users` to watch, the
         token opens only those. A `*` at the end of a name stands for anything. The `profile`,
         such as a name and an avatar, appears in the user's entries in rooms. In the rooms to
-        `keep`, the user counts for triggers even while invisible; that list opens and closes none.
+        `keep`, the user counts for triggers even while invisible. In those of `visible_in`, she is
+        then an ordinary member. These two lists open and close no room.
 
         **With None for all four, it opens every room and user,** unless the service is closed. So
         write `teams.get(user, [])`: an empty list opens nothing.
@@ -186,6 +188,7 @@ class Signer:
             ephemeral=ephemeral,
             profile=profile,
             keep=_claim(keep, "keep"),
+            visible_in=_claim(visible_in, "visible_in"),
         )
 
     def permit(  # noqa: PLR0913  # one for each claim
@@ -200,11 +203,13 @@ class Signer:
         token_id: str | None = None,
         profile: Mapping[str, object] | None = None,
         keep: Iterable[str] | None = None,
+        visible_in: Iterable[str] | None = None,
     ) -> str:
         """Return a permit that adds exactly these rooms and users to a user's token.
 
         In the rooms to `join`, the keys of `profile` override those of the token's profile. In
-        those of them to `keep`, the user counts for triggers even while invisible.
+        those of them to `keep`, the user counts for triggers even while invisible. In those of
+        `visible_in`, she is then an ordinary member.
         """
         key = self._gateways.access.key
         if key is None:
@@ -221,6 +226,7 @@ class Signer:
             token_id=token_id,
             profile=profile,
             keep=_claim(keep, "keep"),
+            visible_in=_claim(visible_in, "visible_in"),
         )
 
     def read_webhook(

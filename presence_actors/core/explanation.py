@@ -283,6 +283,7 @@ class HeldSession(msgspec.Struct, frozen=True, kw_only=True):
     rooms: list[str]
     profile: Meta = {}
     room_profiles: dict[str, Meta] = {}
+    visible_in: list[str] = []
 
 
 class SeatReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -324,6 +325,8 @@ class ExplainedEntry(msgspec.Struct, frozen=True, kw_only=True):
     #: The token's profile, and that in each room where a permit changes it. Both from the gateway.
     profile: Meta = {}
     room_profiles: dict[str, Meta] = {}
+    #: Those of `rooms` that show this device even while its user is invisible.
+    visible_in: list[str] = []
 
 
 class Transition(msgspec.Struct, frozen=True, kw_only=True):
@@ -541,6 +544,7 @@ def _with_details(entry: ExplainedEntry, held: HeldSession) -> ExplainedEntry:
         rooms=held.rooms,
         profile=held.profile,
         room_profiles=held.room_profiles,
+        visible_in=held.visible_in,
     )
 
 

@@ -142,3 +142,5 @@ class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     profile: dict[str, object] | None = None
     #: Those of these rooms in which triggers count the user while she is invisible.
     keeps: Names | None = None
+    #: Those in which she is then an ordinary member.
+    visible_in: Names | None = None

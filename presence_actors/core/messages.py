@@ -653,6 +653,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     is_named: bool = False
     #: The sending device, as in `MessageFrame`. Set only if `is_named`.
     ref: str | None = None
+    #: As in `EntryValue`. A replica of an earlier release drops this field, which hides her.
+    stays_visible: bool = False
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

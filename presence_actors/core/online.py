@@ -102,6 +102,8 @@ class RoomSlice(msgspec.Struct, frozen=True, omit_defaults=True):
     silences: list[tuple[str, WallMs]] = []
     #: Whether the replica lacks sessions whose clients may yet return.
     awaits_clients: bool = False
+    #: For some of `rooms`, the user of each further entry, which counts whatever her intent is.
+    visible: dict[str, list[UserId]] = {}
 
 
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
@@ -306,6 +308,8 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
         #: {room: the occupant of each entry}, until the gateway has checked them.
         self._unchecked: dict[str, list[Occupant]] = {}
         self._unchecked_count = 0
+        #: For these rooms, the users of the entries that need no check.
+        self._visible: dict[str, list[UserId]] = {}
         #: {room: {visible user: number of devices}}, in the order of the walk.
         self._rooms: dict[str, Counter[UserId]] = {}
 
@@ -322,7 +326,8 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
         """Count the `occupants` other than these."""
         left_out = frozenset(hidden)
         for room, occupants in self._unchecked.items():
-            if users := [one[0] for one in occupants if one not in left_out]:
+            users = [one[0] for one in occupants if one not in left_out]
+            if users := users + self._visible.pop(room):
                 self._rooms.setdefault(room, Counter()).update(users)
         self._unchecked, self._unchecked_count = {}, 0
 
@@ -338,8 +343,10 @@ class RoomWalk(ShardWalk[RoomQuestion, RoomSlice]):
     def _gather(self, answer: RoomSlice) -> None:
         for room, occupants in answer.rooms.items():
             if matches(room_name(room), self._question.search):
+                visible = answer.visible.get(room, [])
                 self._unchecked.setdefault(room, []).extend(occupants)
-                self._unchecked_count += len(occupants)
+                self._visible.setdefault(room, []).extend(visible)
+                self._unchecked_count += len(occupants) + len(visible)
 
     @property
     def _is_full(self) -> bool:

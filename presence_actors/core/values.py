@@ -120,6 +120,9 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     posted: WallMs | None = None
     #: Only with a profile, as in `Entry`. Earlier releases skip it.
     profile_at: WallMs = WallMs(0)
+    #: Only in rooms: whether the entry shows even if its user is invisible. The status byte still
+    #: has her intent, so a reader that skips this field hides the entry, as earlier releases do.
+    stays_visible: bool = False
 
 
 #: An earlier name, which is released.
@@ -139,6 +142,8 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: The last contact with the device, if the entry has outlasted it. Encoded only if set. An end
     #: request has its `text` here.
     heard_at: Annotated[int, msgspec.Meta(ge=0)] | str | None = None
+    #: As in `EntryValue`. Encoded only if set. An end request has its `is_logout` here.
+    stays_visible: bool = False
 
 
 class TimedActivity(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -209,6 +214,9 @@ _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _ENTRY: Final = msgspec.msgpack.Decoder(EntryValue)
 #: How MessagePack begins the shortest array that has `lost_at`. A longer one compares greater.
 _WITH_LOST_AT: Final = bytes([0x91 + EntryValue.__struct_fields__.index("lost_at")])
+#: The same for `stays_visible`, in an entry and in a tombstone.
+_LONG_ENTRY: Final = bytes([0x91 + EntryValue.__struct_fields__.index("stays_visible")])
+_LONG_END: Final = bytes([0x91 + EndValue.__struct_fields__.index("stays_visible")])
 #: Shared by the entries without a profile, and never written.
 _NO_PROFILE: Final[Meta] = {}
 _END: Final = msgspec.msgpack.Decoder(EndValue)
@@ -222,13 +230,15 @@ def encode_value(
 ) -> bytes:
     """Encode a value. Equal values give equal bytes."""
     fields = msgspec.structs.astuple(value)
-    if isinstance(value, EntryValue):
+    if isinstance(value, EntryValue) and not value.stays_visible:
         if value.posted:
-            fields = fields[:-1]
-        elif not (value.profile and value.profile_at):
-            fields = fields[: 6 if value.profile else 5 if value.lost_at else 3 + value.ephemeral]
-    elif isinstance(value, EndValue) and not value.heard_at:
-        fields = fields[: -1 if value.ephemeral else -2]
+            fields = fields[:7]
+        elif value.profile:
+            fields = fields[: 8 if value.profile_at else 6]
+        else:
+            fields = fields[: 5 if value.lost_at else 3 + value.ephemeral]
+    elif isinstance(value, EndValue) and not value.stays_visible:
+        fields = fields[: 5 if value.heard_at else 4 if value.ephemeral else 3]
     elif isinstance(value, NotifiedValue) and not value.ephemeral:
         fields = fields[: -1 if value.zones else -2]
     elif isinstance(value, IntentValue):
@@ -292,6 +302,13 @@ def is_ephemeral(row: Row) -> bool:
     return (decode_entry(row.value) if row.live else decode_end(row.value)).ephemeral is True
 
 
+def stays_visible(row: Row) -> bool:
+    """Return whether an entry in a room, or its tombstone, shows even if its user is invisible."""
+    if row.live:
+        return row.value >= _LONG_ENTRY and decode_entry(row.value).stays_visible
+    return row.value >= _LONG_END and decode_end(row.value).stays_visible
+
+
 def pack_status(
     status: EntryStatus,
     *,
@@ -337,7 +354,9 @@ def is_unsure(packed: int) -> bool:
 
 def entry_of(row: Row, *, ref: str | None) -> Entry:
     """Return a live row as subscribers see it. `ref` is computed if it is None."""
-    value = decode_entry(row.value)
+    value, intent = decode_entry(row.value), entry_intent(row.status)
+    if value.stays_visible and intent == IntentStatus.INVISIBLE:
+        intent = IntentStatus.NONE  # The room need not know that she hides from others.
     return Entry(
         ref=entry_ref(row.key) if ref is None else ref,
         key=UserId(row.key[1]),
@@ -345,7 +364,7 @@ def entry_of(row: Row, *, ref: str | None) -> Entry:
         device=value.device,
         since=value.since,
         meta=value.meta,
-        intent=entry_intent(row.status),
+        intent=intent,
         profile=value.profile or _NO_PROFILE,
         profile_at=value.profile_at,
     )

@@ -114,6 +114,8 @@ class Identity(msgspec.Struct, frozen=True):
     profile: Meta | None = None
     #: The rooms in which triggers count the user while she is invisible.
     keeps: Names | None = None
+    #: The rooms in which she is then an ordinary member.
+    visible_in: Names | None = None
 
 
 class ErrorCode(enum.StrEnum):

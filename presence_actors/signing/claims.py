@@ -19,9 +19,10 @@ __all__ = [
     "KEEP_CLAIM",
     "LIFETIME_RULE",
     "NAMESPACE_RULE",
+    "VISIBLE_CLAIM",
     "PermissionClaims",
     "is_namespace",
-    "kept_rooms",
+    "named_rooms",
     "permission_claims",
 ]
 
@@ -32,6 +33,7 @@ LIFETIME_RULE: Final = (
 AUDIENCE: Final = "presence"
 #: No key of `rooms`, since that would restrict a token, and release 0.3.0 would refuse it.
 KEEP_CLAIM: Final = "presence_keep"
+VISIBLE_CLAIM: Final = "presence_visible_in"
 DEFAULT_NAMESPACE: Final = Namespace("default")
 _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
@@ -68,9 +70,9 @@ class PermissionClaims(msgspec.Struct, frozen=True, kw_only=True):
         rooms = Rooms() if self.rooms is UNSET else self.rooms
         users = () if self.users is UNSET else self.users
         return Grants(
-            join=names(_room_names(rooms.join, "rooms.join")),
-            watch=names(_room_names(rooms.watch, "rooms.watch")),
-            say=names(_room_names(rooms.say, "rooms.say")),
+            join=names(named_rooms(rooms.join, "rooms.join")),
+            watch=names(named_rooms(rooms.watch, "rooms.watch")),
+            say=names(named_rooms(rooms.say, "rooms.say")),
             users=names(identifier(one, what=f"users[{i}]") for i, one in enumerate(users)),
         )
 
@@ -99,19 +101,15 @@ def permission_claims(
     return plain
 
 
-def kept_rooms(written: Iterable[str]) -> list[str]:
-    """Return the names in `KEEP_CLAIM`, without a prefix.
+def named_rooms(written: Iterable[str], claim: str) -> list[str]:
+    """Return the names of the rooms in a claim, without a prefix.
 
     Raises:
         FrameRefused: A name is invalid.
         TypeError: The list is given as one string.
     """
     if isinstance(written, str):
-        raise TypeError("keep is a list of names, and not a string")
-    return _room_names(written, KEEP_CLAIM)
-
-
-def _room_names(written: Iterable[str], claim: str) -> list[str]:
+        raise TypeError(f"{claim.removeprefix('presence_')} is a list of names, and not a string")
     return [
         room_topic(one, what=f"{claim}[{i}]").removeprefix(ROOM) for i, one in enumerate(written)
     ]

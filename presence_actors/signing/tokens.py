@@ -21,8 +21,9 @@ from presence_actors.signing.claims import (
     KEEP_CLAIM,
     LIFETIME_RULE,
     NAMESPACE_RULE,
+    VISIBLE_CLAIM,
     is_namespace,
-    kept_rooms,
+    named_rooms,
     permission_claims,
 )
 from presence_actors.signing.keys import signing_key
@@ -74,6 +75,7 @@ def mint(  # noqa: PLR0913  # one for each claim
     ephemeral: bool = False,
     profile: Mapping[str, object] | None = None,
     keep: Iterable[str] | None = None,
+    visible_in: Iterable[str] | None = None,
 ) -> str:
     """Return a token for a user. Without a key, return one for an open gateway.
 
@@ -81,14 +83,15 @@ def mint(  # noqa: PLR0913  # one for each claim
     With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
     they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
     leaves no record. The `profile` appears in the user's entries in rooms. In the rooms to `keep`,
-    triggers count her while she is invisible.
+    triggers count her while she is invisible. In those of `visible_in`, she is then an ordinary
+    member.
 
     Raises:
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the token would never be valid.
     """
     with _as_usage_error():
-        user, kept = identifier(user, what="user"), _keep_claim(keep)
+        user, kept = identifier(user, what="user"), _hiding_claims(keep, visible_in)
         permissions = permission_claims(join, watch, say, users)
     granted = known_scopes(scopes)
     claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
@@ -108,7 +111,9 @@ def mint(  # noqa: PLR0913  # one for each claim
         if profile:
             raise UsageError("a token for an open gateway has no profile", remedy=KEY_REMEDY)
         if kept:
-            raise UsageError("a token for an open gateway keeps no rooms", remedy=KEY_REMEDY)
+            raise UsageError(
+                "a token for an open gateway has no keep and no visible_in", remedy=KEY_REMEDY
+            )
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
     if ephemeral:
         claims["ephemeral"] = True
@@ -131,22 +136,27 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     token_id: str | None = None,
     profile: Mapping[str, object] | None = None,
     keep: Iterable[str] | None = None,
+    visible_in: Iterable[str] | None = None,
 ) -> str:
     """Return a permit that opens exactly these rooms and users to the sessions of `user`.
 
     In the rooms to `join`, the keys of `profile` override those of the token's profile. In those of
-    them to `keep`, triggers count the user while she is invisible.
+    them to `keep`, triggers count the user while she is invisible. In those of `visible_in`, she is
+    then an ordinary member.
 
     Raises:
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the permit would never be valid.
     """
     with _as_usage_error():
-        user, kept = identifier(user, what="user"), _keep_claim(keep)
+        user, kept = identifier(user, what="user"), _hiding_claims(keep, visible_in)
         join = join if isinstance(join, str | None) else [*join]
         permissions = permission_claims(join, watch, say, users)
-        if others := {*kept_rooms(kept.get(KEEP_CLAIM, ()))} - {*kept_rooms(join or ())}:
-            error = f"the permit keeps {min(others)!r}, but does not open it"
+        named = named_rooms(kept.get(KEEP_CLAIM, ()), KEEP_CLAIM)
+        if others := {*named} - {*named_rooms(join or (), "join")}:
+            room, shown = min(others), named_rooms(kept.get(VISIBLE_CLAIM, ()), VISIBLE_CLAIM)
+            verb = "shows her in" if room in shown else "keeps"
+            error = f"the permit {verb} {room!r}, but does not open it"
             raise UsageError(error, remedy="name that room in join too")
     if not permissions:
         raise UsageError("the permit opens nothing", remedy="name a room or a user")
@@ -156,9 +166,20 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     return _signed({**claims, **kept, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
 
 
-def _keep_claim(keep: Iterable[str] | None) -> dict[str, list[str]]:
-    names = [ROOM + name for name in kept_rooms(keep or ())]
-    return {KEEP_CLAIM: [*map(room_name, names)]} if names else {}
+def _hiding_claims(
+    keep: Iterable[str] | None, visible_in: Iterable[str] | None
+) -> dict[str, list[str]]:
+    """Return both claims. Visible rooms are kept too, since 0.4.0 reads only that claim."""
+    kept, visible = (
+        named_rooms(keep or (), KEEP_CLAIM),
+        named_rooms(visible_in or (), VISIBLE_CLAIM),
+    )
+    claims = {KEEP_CLAIM: dict.fromkeys([*kept, *visible]), VISIBLE_CLAIM: visible}
+    return {
+        claim: [room_name(ROOM + name) for name in names]
+        for claim, names in claims.items()
+        if names
+    }
 
 
 def checked_profile(profile: Mapping[str, object]) -> Meta:

@@ -270,6 +270,9 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     "broadcasts-named": [
         Broadcasts(shard=SHARD, said=[Said(LOBBY, "cursor", b"3", sender="alice", is_named=True)])
     ],
+    "broadcasts-visible": [
+        Broadcasts(SHARD, [Said(LOBBY, "e", b"3", sender="a", is_named=True, stays_visible=True)])
+    ],
     "zone-report": [
         ZoneReport(
             zone=ZoneId("a"),

@@ -57,6 +57,17 @@ def test_s_authz_nothing_forbidden_is_sent_in_runs_that_have_every_situation() -
     ]
 
 
+@pytest.mark.long
+def test_s_invis_an_invisible_user_shows_only_where_and_while_a_credential_says_so() -> None:
+    coverage: Counter[str] = Counter()
+    for seed in (4, 10, 13, 16):
+        verdict = run_seed(seed, OPTIONS)
+        assert verdict.outcome is Outcome.VALID, f"seed {seed}: {verdict.violation}"
+        coverage.update(verdict.looked)
+    assert coverage["entries of invisible users that stay visible"] >= 5
+    assert coverage["named broadcasts of invisible users"] >= 5
+
+
 @pytest.mark.slow
 def test_a_gateway_drops_a_forwarded_entry_that_all_replicas_have_lost() -> None:
     """Rolling restarts leave the entry at one gateway only, too old to be forwarded again."""

@@ -15,7 +15,7 @@ from presence_actors.lab.sim.command import read_seeds
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Interface, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import PROMISE, draw_ailments, draw_outages
+from presence_actors.lab.sim.promise.plans import PROMISE, draw_ailments, draw_faults, draw_outages
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases, seeds
@@ -332,8 +332,15 @@ SICK += (5000222,)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(*SICK, fresh=10))
+@pytest.mark.parametrize("seed", seeds(*SICK))
 def test_the_promise_holds_with_sick_machines(seed: int) -> None:
+    """Guarantee G1."""
+    assert Run(Promise(draw_faults(seed))).execute().violation is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", seeds(5001, fresh=10))
+def test_the_promise_holds_with_rooms_that_show_invisible_users(seed: int) -> None:
     """Guarantee G1."""
     assert run_seed(seed, Options(PROMISE)).violation is None
 

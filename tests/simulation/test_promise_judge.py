@@ -282,6 +282,27 @@ def test_hiding_is_leaving_unless_the_room_is_kept() -> None:
     assert trigger_breaches(record, None) == []
 
 
+def test_a_hidden_user_must_show_where_she_stays_visible_and_nowhere_else() -> None:
+    record = record_of(Stay("x", 0))
+    record.devices[0].rooms = {"r": 0, "s": 0}
+    record.hidings, record.visible = [Hiding(record.devices[0], 50 * S)], {("r", "ann")}
+
+    def breaches(*shown: str) -> set[str]:
+        record.screens = [Screen("the watcher", NATIVE, user="bob", stays=[Stay("z", 0)])]
+        for topic in (STATUS, "r", "s"):
+            record.screens[0].show(0, topic, {"ann": PRESENT})
+            record.screens[0].show(51 * S, topic, {"ann": PRESENT if topic in shown else ABSENT})
+        return {one.rule for one in Judge(record).breaches()}
+
+    assert breaches("r") == set()
+    assert breaches() == {"false offline", "missing while hidden", "final state"}
+    assert "revealed" in breaches("r", "s") & breaches("r", STATUS)
+    record.blocks = [Block("ann", "bob", 50 * S, [(50 * S, "x")])]
+    assert ("revealed" in breaches("r"), breaches()) == (True, set())
+    record.screens = []
+    assert trigger_breaches(record, 60) == [("early trigger", 60)]
+
+
 def test_a_long_trigger_is_not_late_by_a_fault_that_comes_during_its_count() -> None:
     record = record_of(Stay("x", 0, 50 * S, has_left=True), faults=((100 * S, 110 * S),))
 

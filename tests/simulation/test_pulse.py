@@ -14,7 +14,9 @@ from presence_actors.core.messages import Beat, BeatAck
 from presence_actors.core.vocabulary import Intent, Ok, Set, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.promise.plans import draw_faults
+from presence_actors.lab.sim.promise.scenario import Promise
+from presence_actors.lab.sim.run import Run
 from tests.long_runs import long_cases
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, statuses, watch
 from tests.simulation.test_nodes import Frames
@@ -197,5 +199,6 @@ def test_half_of_the_seeds_have_a_pulse_and_are_otherwise_the_same() -> None:
 @pytest.mark.parametrize("seed", [11, *long_cases(10)])
 def test_the_promise_holds_at_the_longest_pulse(seed: int) -> None:
     options = Options(scenario="promise", pulse=True)
-    assert draw_plan(seed, options).knobs.pulse_ms == PULSE_MS
-    assert run_seed(seed, options).violation is None
+    knobs = draw_plan(seed, options).knobs
+    assert knobs.pulse_ms == PULSE_MS
+    assert Run(Promise(replace(draw_faults(seed), knobs=knobs))).execute().violation is None

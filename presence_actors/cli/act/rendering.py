@@ -244,6 +244,8 @@ def _entry(entry: ExplainedEntry, now: int) -> Iterator[str]:
     yield f"    {'; '.join(facts)}"
     if entry.rooms:
         yield f"    in {', '.join(entry.rooms)}"
+    if entry.visible_in:
+        yield f"    shown even while invisible in {', '.join(entry.visible_in)}"
     yield from _labelled("    activities", entry.activities)
     yield from _labelled("    profile", entry.profile)
     for room, profile in entry.room_profiles.items():

@@ -22,6 +22,10 @@ Keep = Annotated[
     list[str] | None,
     typer.Option(help="A room in which triggers count her while invisible; repeatable."),
 ]
+VisibleIn = Annotated[
+    list[str] | None,
+    typer.Option(help="A room that shows her even while invisible; repeatable."),
+]
 TokenId = Annotated[str | None, typer.Option("--id", help="An id (jti) to revoke it by.")]
 Profile = Annotated[
     list[str] | None, typer.Option(help="A field of the signed profile, key=value; repeatable.")
@@ -55,6 +59,7 @@ def token(  # noqa: PLR0913  # each is an option
     ] = False,
     profile: Profile = None,
     keep: Keep = None,
+    visible_in: VisibleIn = None,
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
@@ -79,6 +84,7 @@ def token(  # noqa: PLR0913  # each is an option
         ephemeral=ephemeral,
         profile=parse_fields("--profile", profile),
         keep=keep,
+        visible_in=visible_in,
     )
     if key is None:
         console(stderr=True).print(
@@ -102,6 +108,7 @@ def permit(  # noqa: PLR0913  # each is an option
     token_id: TokenId = None,
     profile: Profile = None,
     keep: Keep = None,
+    visible_in: VisibleIn = None,
 ) -> None:
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
     from presence_actors.signing.tokens import mint_permit
@@ -122,6 +129,7 @@ def permit(  # noqa: PLR0913  # each is an option
         token_id=token_id,
         profile=parse_fields("--profile", profile),
         keep=keep,
+        visible_in=visible_in,
     )
     print(signed, flush=True)  # noqa: T201  # for `$(...)`
 

@@ -23,7 +23,7 @@ from presence_actors.core.online import (
 )
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.user_status import fold_user
-from presence_actors.core.values import INTENT_KEY, entry_intent, overdue_since
+from presence_actors.core.values import INTENT_KEY, entry_intent, overdue_since, stays_visible
 from presence_actors.core.vocabulary import UserStatus
 
 __all__ = ["scan", "scan_rooms"]
@@ -71,18 +71,23 @@ def scan_rooms(store: ShardStore, reach: Reach, question: RoomQuestion) -> RoomS
         start = store.presence.columns.hasher.topic_word(namespace + question.after) + 1, 0
     entries, following = _entries_from(store.presence, start)
     rooms: dict[str, list[Occupant]] = {}
+    visible: dict[str, list[UserId]] = {}
     for row in entries:
         topic, user, _ = row.key
-        is_wanted = topic.startswith(namespace + question.prefix) and matches(
-            topic, question.search
-        )
-        if is_wanted and entry_intent(row.status) != IntentStatus.INVISIBLE:
+        if not (topic.startswith(namespace + question.prefix) and matches(topic, question.search)):
+            continue
+        room = topic.removeprefix(namespace)
+        if stays_visible(row):
+            rooms.setdefault(room, [])
+            visible.setdefault(room, []).append(UserId(user))
+        elif entry_intent(row.status) != IntentStatus.INVISIBLE:
             # The earliest doubt decides whether the gateway can know the user's intent.
             since = min(_doubts(reach, row), default=None)
-            rooms.setdefault(topic.removeprefix(namespace), []).append((UserId(user), since))
+            rooms.setdefault(room, []).append((UserId(user), since))
     return RoomSlice(
         is_synced=True,
         rooms=rooms,
+        visible=visible,
         next=following,
         silences=reach.silences(),
         awaits_clients=reach.memory is Memory.LACKING,

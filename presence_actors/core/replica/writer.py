@@ -47,6 +47,7 @@ from presence_actors.core.values import (
     entry_intent,
     is_unsure,
     overdue_since,
+    stays_visible,
     with_intent_of,
 )
 
@@ -338,9 +339,8 @@ class Writer:
             reason = kick.shown_reason
         if reason == LeaveReason.ERASED:
             return encode_value(EndValue(reason, ephemeral=entry.ephemeral))
-        return encode_value(
-            EndValue(reason, since=entry.since, ephemeral=entry.ephemeral, heard_at=heard_at)
-        )
+        end = EndValue(reason, since=entry.since, ephemeral=entry.ephemeral, heard_at=heard_at)
+        return encode_value(msgspec.structs.replace(end, stays_visible=entry.stays_visible))
 
 
 def _seen_at(tombstone: Row, stored: Row | None, wall: WallMs) -> WallMs:
@@ -376,7 +376,7 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         if stored is None or not stored.live:
             return None
         hides = entry_intent(row.status) == IntentStatus.INVISIBLE
-        if hides and is_synced:
+        if hides and is_synced and not stays_visible(row):
             # The choice may be outdated, so the entry stays. But it shows nothing new.
             return row._replace(status=stored.status, value=stored.value)
         return row._replace(status=with_intent_of(row.status, (row if hides else stored).status))
@@ -385,4 +385,5 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         return row
     if stored is None or not stored.live:
         return None
-    return row._replace(value=encode_value(msgspec.structs.replace(end, unsure=False)))
+    end = msgspec.structs.replace(end, unsure=False, stays_visible=stays_visible(stored))
+    return row._replace(value=encode_value(end))

@@ -19,11 +19,13 @@ from presence_actors.errors import PresenceError
 from presence_actors.signing.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
+    KEEP_CLAIM,
     LIFETIME_RULE,
     NAMESPACE_RULE,
+    VISIBLE_CLAIM,
     PermissionClaims,
     is_namespace,
-    kept_rooms,
+    named_rooms,
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, check_profile, identifier
@@ -69,6 +71,7 @@ class Claims(PermissionClaims, frozen=True):
     #: Not `profile`, which OpenID's tokens have for another purpose and must stay private.
     presence_profile: Meta | None = None
     presence_keep: tuple[str, ...] = ()
+    presence_visible_in: tuple[str, ...] = ()
 
     def check(
         self,
@@ -126,7 +129,8 @@ class Claims(PermissionClaims, frozen=True):
             self._token_id(),
             self.ephemeral,
             self.presence_profile,
-            self._keeps(Names.matching),
+            _rooms(self.presence_keep, KEEP_CLAIM, Names.matching),
+            _rooms(self.presence_visible_in, VISIBLE_CLAIM, Names.matching),
         )
 
     def permit(self) -> Permit:
@@ -142,11 +146,9 @@ class Claims(PermissionClaims, frozen=True):
             grants=grants,
             token_id=self._token_id(),
             profile=self.presence_profile,
-            keeps=self._keeps(Names.literal),
+            keeps=_rooms(self.presence_keep, KEEP_CLAIM, Names.literal),
+            visible_in=_rooms(self.presence_visible_in, VISIBLE_CLAIM, Names.literal),
         )
-
-    def _keeps(self, names: Callable[[Iterable[str]], Names]) -> Names | None:
-        return names(kept_rooms(self.presence_keep)) if self.presence_keep else None
 
     def _short_lived_grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:
         grants = self.grants(names)
@@ -172,6 +174,12 @@ def naming_the_claim(kind: str) -> Iterator[None]:
 
 def _either(values: Iterable[str]) -> str:
     return " or ".join(f'"{value}"' for value in values)
+
+
+def _rooms(
+    written: Sequence[str], claim: str, names: Callable[[Iterable[str]], Names]
+) -> Names | None:
+    return names(named_rooms(written, claim)) if written else None
 
 
 def _wall(seconds: float) -> WallMs:

@@ -219,6 +219,8 @@ class Persona(msgspec.Struct, frozen=True, kw_only=True):
     watches: list[str] = []
     #: The mean time between two actions.
     pace_ms: int = 10_000
+    #: The rooms in which its credentials may keep the user visible.
+    visible_in: list[str] = []
 
 
 class AppServerPlan(msgspec.Struct, frozen=True, kw_only=True):

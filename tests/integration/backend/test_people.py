@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 import pytest
 
 import presence_actors
-from presence_actors import Join, Knobs, Status, Unavailable, Update, UsageError
+from presence_actors import Join, Knobs, Message, Status, Unavailable, Update, UsageError
 from presence_actors.client.blocking import connect
 from presence_actors.core.grants import Scope
 from presence_actors.embedded import Server
@@ -52,6 +52,26 @@ def test_a_rename_is_one_update_and_an_equal_refresh_is_none(server):
             ann.refresh()
             event = until(room.stream, lambda one: not isinstance(one, Join))
             assert (type(event), event.entry.profile) == (Update, name | role)
+
+
+def test_an_invisible_user_sits_and_types_at_her_table_and_is_offline(server):
+    with server.connect("ivy", visible_in=["table-*"]) as ivy, server.connect("joe") as joe:
+        ivy.set_intent("invisible")
+        watched = joe.join("table-1")
+        watched.listen()
+        table = ivy.join("table-1")
+        until(watched.stream, lambda one: isinstance(one, Join) and one.user == "ivy")
+        table.keystroke()
+        table.send("move", "e4")
+        assert until(watched.stream, lambda one: isinstance(one, Message)).user == "ivy"
+        assert watched.typists == ["ivy"]
+        assert server.backend.statuses(["ivy"])["ivy"].status == "offline"
+        explained = run_here(
+            "explain", "ivy", "--url", server.url, PRESENCE_JWT_KEY=server.token_key.decode()
+        )
+        assert "shown even while invisible in room:table-1" in explained.stdout
+        assert "ivy" not in [one.user for one in server.backend.online()]
+        assert {one.room: one.users for one in server.backend.rooms()}["table-1"] == 2
 
 
 def test_a_refresh_that_fails_says_why_and_the_session_goes_on(server):

@@ -191,6 +191,13 @@ def test_the_who_command_queries_over_http_and_prints_safe_text(cluster: Cluster
     run(scenario)
 
 
+def test_a_token_and_a_permit_name_the_rooms_that_show_an_invisible_user() -> None:
+    verifier, options = TokenVerifier(KEY.encode()), ("eve", "--join", "t", "--visible-in", "t")
+    for command, verify in (("token", verifier.verify), ("permit", verifier.verify_permit)):
+        signed = verify(run_here(command, *options, PRESENCE_JWT_KEY=KEY).stdout.strip())
+        assert signed.visible_in.exact == signed.keeps.exact == ("t",)
+
+
 def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) -> None:
     """The key comes from the environment, or from a file that only its owner can read."""
     ran = run_here("token", "alice")

@@ -5,6 +5,7 @@ import logging
 
 import pytest
 
+from presence_actors import connect
 from presence_actors.core.grants import Scope
 from presence_actors.embedded import Server
 from presence_actors.runtime.gateway_urls import get
@@ -148,6 +149,24 @@ async def test_a_search_finds_parts_of_names_in_any_case_but_no_invisible_user()
         found = await app.until("/v1/rooms?search=AFÉ", link, lambda text: text.count("caf") == 0)
         assert [one["room"] for one in found["rooms"]] == ["Café:1"]
         assert (await app.get("/v1/rooms?search=room:", link))["rooms"] == []
+
+
+async def test_the_console_finds_an_invisible_user_only_at_a_table_that_shows_her():
+    async with App() as app:
+        link, rooms = app.operator_token(), ["table-1", "table-2", "lobby"]
+        await app.kit.set_intent("ivy", "invisible")
+        token = app.kit.token("ivy", join=rooms, visible_in=["table-*"])
+        async with connect(app.server.urls[1], token) as ivy:
+            for room in reversed(rooms):
+                await ivy.join(room)
+            await app.user("bob")
+            found = await app.until("/v1/rooms", link, lambda text: text.count("table-") == 2)
+            assert sorted(one["room"] for one in found["rooms"]) == rooms[:2]
+            found = await app.get("/v1/rooms?search=E-2", link)
+            assert [(one["room"], one["users"]) for one in found["rooms"]] == [("table-2", 1)]
+            assert (await app.get("/v1/online?search=ivy", link))["users"] == []
+            posted = await app.until("/v1/webhooks", link, lambda text: "bob" in text)
+            assert [one["user"] for one in posted["webhooks"]] == ["bob"]
 
 
 @pytest.mark.slow

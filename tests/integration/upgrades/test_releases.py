@@ -330,6 +330,74 @@ def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, ne
 
 
 @pytest.mark.parametrize("old", RELEASES[4:], indirect=True)
+def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_nowhere(
+    old, new, home
+) -> None:
+    """Eve is at a new gateway, and fay at an old one, which shows neither until its upgrade."""
+    (home / "hook").touch(mode=0o600)
+    (home / "hook").write_bytes(KEY)
+    port, players = first_of_free_ports(2), ["eve", "fay"]
+    with WebhookReceiver(KEY).in_thread() as app, contextlib.ExitStack() as stack:
+        hook, enter = f"--webhook {app.url} --webhook-key-file hook", stack.enter_context
+        first = up(old, home, f"--link-port {port} {hook}")
+        second = up(new, home, f"--zone b --join 127.0.0.1:{port} {hook}", nodes=1)
+        earlier, later = backends = [enter(Backend(urls, key=KEY)) for urls in (first, second)]
+
+        def freed() -> list[str]:
+            return [data["id"] for _, _, data in app.requests if "id" in data]
+
+        def seated() -> list[list[str]]:
+            return [sorted(one.room("table").who()) for one in backends]
+
+        def assert_no_leak() -> None:
+            for backend in backends:
+                assert [*backend.room("lobby").who()] == []
+                assert {one.user for one in backend.online()}.isdisjoint(players)
+                assert "lobby" not in [one.room for one in backend.rooms()]
+                statuses = backend.statuses(players).values()
+                assert [(one.status, one.last_seen) for one in statuses] == [("offline", None)] * 2
+            told = (data for _, _, data in app.requests if "id" not in data)
+            assert [data for data in told if data["user"] in players] == []
+
+        lobbies = [enter(client(urls, "ann")).observe("lobby") for urls in (first, second)]
+        for lobby in lobbies:
+            lobby.listen()
+        for user in players:
+            later.set_intent(user, "invisible")
+        until(
+            lambda: {earlier.intent(user).status for user in players} == {"invisible"},
+            within_s=30,
+            what="the intents cross",
+        )
+        tables = []
+        for user, urls, backend in zip(players, (second, first), (later, earlier), strict=True):
+            player = enter(connect(urls, mint(user, key=KEY, visible_in=["table"])))
+            player.intents().get(timeout_s=30)
+            player.join("lobby").send("typing")
+            tables.append(player.join("table"))
+            backend.when_gone(user, user=user, room="table", after_s=4)
+        earlier.when_gone("never came", user="bob", room="table", after_s=6)
+        until(lambda: "never came" in freed(), within_s=60, what="bob's seat is freed")
+        assert (freed(), seated()) == (["never came"], [[], ["eve"]])
+        assert_no_leak()
+        for urls, lobby in zip((first, second), lobbies, strict=True):
+            with client(urls, "bob") as bob:
+                bob.join("lobby").send("last")
+                while not isinstance(event := lobby.stream.get(timeout_s=30), Message):
+                    assert getattr(event, "user", None) not in players
+                assert event.user == "bob"
+
+        new.run(home, f"{ROLL} --zone a")
+        until(lambda: seated() == [players] * 2, within_s=60, what="both are at their table")
+        assert freed() == ["never came"]
+        assert_no_leak()
+        for table in tables:
+            table.leave()
+        until(lambda: len(freed()) == 3, within_s=100, what="both seats are freed")
+        assert sorted(freed()) == [*players, "never came"]
+
+
+@pytest.mark.parametrize("old", RELEASES[4:], indirect=True)
 def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home) -> None:
     (home / "hook").touch(mode=0o600)
     (home / "hook").write_bytes(KEY)

@@ -42,11 +42,13 @@ _TOPICS_NAMED: Final = 10
 class Credentials:
     """A client's newest token and its permits. `Revocations` decides what they allow."""
 
-    __slots__ = ("_permits", "identity", "issued")
+    __slots__ = ("_permits", "identity", "is_abandoned", "issued")
 
     def __init__(self, identity: Identity, wall: WallMs, permits: Iterable[Permit] = ()) -> None:
         self.identity = identity
         self.issued = wall if identity.issued is None else identity.issued
+        #: Whether the client has turned to another user, after which nothing checks for their end.
+        self.is_abandoned = False
         #: {topic without namespace: its permits}. Both are in the order in which they were shown.
         self._permits = _NO_PERMITS
         for permit in permits:
@@ -279,6 +281,18 @@ class Revocations:
             and name in one.keeps
             and self._opens(one, Action.JOIN, room, self._latest_for(identity, room))
             for one in credentials.permits_for(room)
+        )
+
+    def stays_visible(self, credentials: Credentials, room: str) -> bool:
+        """Return whether an unrevoked token or a valid permit shows an invisible user in a room."""
+        identity, permits = credentials.identity, credentials.permits_for(room)
+        if credentials.is_abandoned or (identity.visible_in is None and not permits):
+            return False
+        name, rule = room.removeprefix("room:"), self._latest_for(identity, room)
+        is_named = name in (identity.visible_in or ())
+        return (is_named and not self._covers(rule, credentials.issued)) or any(
+            name in (one.visible_in or ()) and self._opens(one, Action.JOIN, room, rule)
+            for one in permits
         )
 
     def refusal(

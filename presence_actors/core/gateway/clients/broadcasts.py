@@ -15,6 +15,7 @@ gateway watches the room at the replica, and from then on receives broadcasts fr
 A broadcast is *named* only if the sender's gateway knows that its user is visible. Otherwise that
 of a native client is dropped, and that of a stock client or an HTTP request has no name. Listeners'
 gateways drop the named broadcasts of invisible users too, because they may have the intent first.
+Neither gateway asks for the intent in a room in which the sender's credentials keep her visible.
 
 In the reliable stream, presence would wait behind broadcasts. They cannot use the bridges between
 zones either, since the other replicas do not know which remote one is alive. So each crosses to
@@ -144,10 +145,14 @@ class Broadcaster:
             return
         topic, user = connection.topic_of(message.topic), connection.identity.user
         is_sure = session.announcement is Announcement.SURE
+        stays_visible = self._gateway.revocations.stays_visible(
+            connection.credentials, message.topic
+        )
         # A stock client's token may turn to another user, whose intent the session does not have.
-        is_named = is_sure and user == session.user and not self._is_invisible(session)
+        is_known = is_sure and user == session.user
+        is_named = is_known and (stays_visible or not self._is_invisible(session))
         ref = entry_ref((topic, user, session.session)) if is_named else None
-        broadcast = _to_broadcast(topic, message, user, ref=ref)
+        broadcast = _to_broadcast(topic, message, user, ref=ref, stays_visible=stays_visible)
         err = self._rate_refusal(connection, size_of([broadcast]))
         if err is None and isinstance(message, Speak) and not is_sure:
             err = _NOT_LOADED
@@ -232,7 +237,9 @@ class Broadcaster:
             self._work += 1
             view, namespace = subscriptions.room(broadcast.topic), broadcast.topic.partition("/")[0]
             if view is None or (
-                broadcast.is_named and subscriptions.is_invisible(namespace, broadcast.sender or "")
+                broadcast.is_named
+                and not broadcast.stays_visible
+                and subscriptions.is_invisible(namespace, broadcast.sender or "")
             ):
                 continue
             recipients = [
@@ -269,11 +276,17 @@ class Broadcaster:
 
 
 def _to_broadcast(
-    topic: Topic, message: Speak | Broadcast, sender: str | None, *, ref: str | None
+    topic: Topic,
+    message: Speak | Broadcast,
+    sender: str | None,
+    *,
+    ref: str | None,
+    stays_visible: bool = False,
 ) -> Said:
     """Return a broadcast, which is named if it has the `ref` of its device."""
     if isinstance(message, Speak):
         payload, binary, whole = msgspec.json.encode(message.payload), False, b""
     else:
         payload, binary, whole = message.payload, message.binary, message.whole
-    return Said(topic, message.event, payload, binary, sender, whole, ref is not None, ref)
+    is_named = ref is not None
+    return Said(topic, message.event, payload, binary, sender, whole, is_named, ref, stays_visible)

@@ -132,7 +132,8 @@ class Explanations:
         ends = self._gateway.sessions.ends_at(session)
         last_frame = WallMs(self._connections.last_frame_at(session) + wall_ahead_ms)
         profile = (session.signed.identity.profile if session.signed else None) or {}
-        rooms = {room.partition("/")[2]: session.entries[room].profile for room in session.rooms()}
+        entries = {room.partition("/")[2]: session.entries[room] for room in session.rooms()}
+        rooms = {room: entry.profile for room, entry in entries.items()}
         return HeldSession(
             session=session.session,
             device=session.device,
@@ -145,6 +146,7 @@ class Explanations:
             rooms=sorted(rooms),
             profile=profile,
             room_profiles={room: its for room, its in rooms.items() if its and its != profile},
+            visible_in=sorted(room for room, entry in entries.items() if entry.stays_visible),
         )
 
 

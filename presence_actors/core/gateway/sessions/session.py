@@ -196,6 +196,7 @@ class SessionEntry:
         "profile",
         "profile_at",
         "since",
+        "stays_visible",
     )
 
     def __init__(self, *, epoch: int, since: WallMs, meta: Meta) -> None:
@@ -207,8 +208,15 @@ class SessionEntry:
         #: Whether the credentials keep the room while the user is invisible, and whether the row
         #: is written to the room's `unseen_topic` for that reason.
         self.is_kept = self.is_unseen = False
+        #: Whether they make her an ordinary member of the room even then. This goes before keeping.
+        self.stays_visible = False
         #: While its room is unconfirmed: the last contact with the page that was in it.
         self.heard_at: WallMs | None = None
+
+    @property
+    def outlasts_hiding(self) -> bool:
+        """Whether replicas have this entry in a room even while the user is invisible."""
+        return self.is_unseen or self.stays_visible
 
 
 class Session:
@@ -407,8 +415,13 @@ class Session:
 
     def is_written(self, topic: Topic) -> bool:
         """Return whether the entry in this topic goes to replicas."""
-        is_shown = topic == self.topic or self.intent != IntentStatus.INVISIBLE
-        return self.is_announced and (is_shown or self.entries[topic].is_unseen)
+        is_due = topic == self.topic or self.intent != IntentStatus.INVISIBLE
+        return self.is_announced and (is_due or self.entries[topic].outlasts_hiding)
+
+    def keeps_unseen(self, topic: Topic) -> bool:
+        """Return whether the entry in this topic belongs in its `unseen_topic`."""
+        entry = self.entries[topic]
+        return entry.is_kept and not entry.stays_visible and self.intent == IntentStatus.INVISIBLE
 
     def key_in(self, topic: Topic) -> Key:
         """Return the key under which the entry in a topic is written."""
@@ -436,6 +449,7 @@ class Session:
             profile=entry.profile,
             posted=posted,
             profile_at=entry.profile_at,
+            stays_visible=entry.stays_visible,
         )
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)
@@ -465,6 +479,7 @@ class Session:
     ) -> Row:
         """Return the entry's tombstone as an unstamped row."""
         entry, unsure = self.entries[topic], is_unsure or self.announcement is not Announcement.SURE
+        value = EndValue(reason, unsure, entry.since, self.ephemeral, heard_at, entry.stays_visible)
         return Row(
             key=self.key_in(topic),
             stamp=_NO_STAMP,
@@ -472,7 +487,7 @@ class Session:
             epoch=entry.epoch,
             status=0,
             holder=holder,
-            value=encode_value(EndValue(reason, unsure, entry.since, self.ephemeral, heard_at)),
+            value=encode_value(value),
         )
 
     def heard_at(self, now: Now) -> WallMs:

@@ -2,7 +2,8 @@
 
 Only the holder ends an entry, and a dead or partitioned holder never receives the intent. Replicas
 therefore send each new `invisible`, and each later intent of that user, to every attached gateway.
-A gateway hides these users whichever gateway holds their entries.
+A gateway hides these users whichever gateway holds their entries. The only exception is an entry
+whose own row says `stays_visible`, and this module is not told of such entries.
 
 That copy is needless once all holders have the intent, and the tombstones of what they ended are
 gone: the user's next session loads the intent anyway. So an intent ages by one *round* whenever

@@ -79,9 +79,10 @@ class Client:
         #: When each answer arrived, in virtual milliseconds.
         self.answered_ms: dict[RequestId, int] = {}
         self.frozen = False
-        #: The profile and the kept rooms in the token of each new connection.
+        #: The claims in the token of each new connection.
         self.profile: Meta | None = None
         self.keeps: Names | None = None
+        self.visible_in: Names | None = None
         #: Whether the client's network lets it connect to gateways.
         self.reachable = True
         #: If set, a load balancer leads each new connection to this gateway, whatever its URL.

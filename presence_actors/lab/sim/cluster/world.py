@@ -23,8 +23,6 @@ from itertools import count, product
 from random import Random
 from typing import Any, Final
 
-import msgspec
-
 from presence_actors.actors.directory import cluster_changed
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
@@ -670,8 +668,13 @@ class World:
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name))
-            identity = msgspec.structs.replace(identity, profile=client.profile, keeps=client.keeps)
+            identity = Identity(
+                Namespace("default"),
+                UserId(client.name),
+                profile=client.profile,
+                keeps=client.keeps,
+                visible_in=client.visible_in,
+            )
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 

@@ -10,13 +10,17 @@ A replica of another zone counts only after 5 s without faults. The oracle also 
 - As after a goodbye, a resumed diff may name the entry of an invisible user that the watcher
   missed, if the entry is older than the binding intent.
 - Until the end, a count is only compared with the visible users that have ever joined the room.
+- An entry that a credential has kept visible lasts for 5 s beyond a permit's expiry, and 10 s
+  beyond a token's. After a fault it may last 30 s, since its holder may have died. Until the end,
+  no revocation counts for this.
 - A watcher may see the last-seen time that a block has stored for it, even if that is private.
 
 A failure of this scenario names one of these invariants:
 
 * P1: Nothing is watched, joined or broadcast that the device's credentials never allowed.
 * P2: A credential allows nothing once it is replaced, has expired, or is revoked by a binding rule.
-* P3: A binding block or `invisible` keeps a user out of entries, counts and statuses.
+* P3: A binding block or `invisible` keeps a user out of entries, counts and statuses, and her name
+  out of broadcasts. `invisible` does not where a credential of the device keeps her visible.
 * P4: A private last seen is not shown, and that of a hidden user is no newer than the hiding.
 * P5: Each acknowledged rule is stored, and none is lifted without a command.
 * P6: In the end, every watcher sees and hears exactly what it may.
@@ -25,7 +29,7 @@ A failure of this scenario names one of these invariants:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -34,7 +38,7 @@ from crdt import Key, Row
 from crdt.rows import order_of
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.grants import Action, Grants, Names, Permit
-from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, zone_of
+from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, room_name, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared import rules
@@ -78,6 +82,8 @@ _LONG_S: Final = 7 * 24 * 3_600
 _UNRESTRICTED: Final = 0.2
 _SHORT_TOKENS: Final = 0.15
 _SHORT_PERMITS: Final = 0.8
+#: The share of tokens that keep their user visible in one of the rooms for which that is planned.
+_VISIBLE_TOKENS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,9 +97,12 @@ class Credential:
     #: {`join`, `watch`, `say` or `users`: names}. None opens everything.
     claims: dict[str, list[str]] | None
     is_permit: bool
+    #: The rooms that show the user while she is invisible.
+    visible_in: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         claims = "everything" if self.claims is None else str(self.claims)
+        claims += "".join(f", visible in {room}" for room in self.visible_in)
         return f"{self.id} for {(self.expires - self.issued) // 1_000} s: {claims}"
 
     def opens(self, action: Action, topic: str) -> bool:
@@ -120,6 +129,7 @@ class Credential:
             grants=None if self.claims is None else self._grants(self.claims),
             issued=self.issued,
             token_id=self.id,
+            visible_in=self._visible_names(),
         )
 
     def as_permit(self) -> Permit:
@@ -131,7 +141,11 @@ class Credential:
             expires=self.expires,
             grants=self._grants(self.claims or {}),
             token_id=self.id,
+            visible_in=self._visible_names(),
         )
+
+    def _visible_names(self) -> Names | None:
+        return Names.literal(map(room_name, self.visible_in)) if self.visible_in else None
 
     def _grants(self, claims: dict[str, list[str]]) -> Grants:
         names = Names.literal if self.is_permit else Names.matching
@@ -141,11 +155,12 @@ class Credential:
 class Issuer:
     """Signs the credentials of one device."""
 
-    def __init__(self, user: str, device: int, random: Random) -> None:
+    def __init__(self, user: str, device: int, random: Random, visible_in: Sequence[str]) -> None:
         self._user = user
         self._device = device
         self._random = random
-        self._issued = 0
+        self._visible_in = visible_in
+        self.issued: list[Credential] = []
 
     def token(self, wall: WallMs, *, lasts: bool) -> Credential:
         """Draw a login token. If it `lasts`, it does not expire during the run."""
@@ -158,8 +173,9 @@ class Issuer:
         }
         is_short = not lasts and random.random() < _SHORT_TOKENS
         is_unrestricted = random.random() < _UNRESTRICTED
+        visible = [room for room in self._visible_in if random.random() < _VISIBLE_TOKENS]
         return self._sign(
-            wall, None if is_unrestricted else claims, is_short=is_short, is_permit=False
+            wall, None if is_unrestricted else claims, visible, is_short=is_short, is_permit=False
         )
 
     def permit(self, wall: WallMs, token: Credential) -> Credential:
@@ -168,28 +184,35 @@ class Issuer:
         wishes = [(action, room) for action in Action for room in ROOMS]
         wishes += [(Action.WATCH, f"user:{user}") for user in USERS]
         action, topic = random.choice([one for one in wishes if not token.opens(*one)] or wishes)
+        visible = random.sample(self._visible_in, random.randint(0, 1)) if self._visible_in else []
+        if visible:
+            action, topic = Action.JOIN, visible[0]
         kind, _, name = topic.partition(":")
         claims: dict[str, list[str]] = {"join": [], "watch": [], "say": [], "users": []}
         if kind == "user":
             claims["users"] = [name, random.choice(USER_NAMES)]  # Here a `*` is part of a name.
         else:
             claims[action.value] = [name]
-        return self._sign(wall, claims, is_short=random.random() < _SHORT_PERMITS, is_permit=True)
+        is_short = random.random() < _SHORT_PERMITS
+        return self._sign(wall, claims, visible, is_short=is_short, is_permit=True)
 
     def _sign(
         self,
         wall: WallMs,
         claims: dict[str, list[str]] | None,
+        visible_in: Sequence[str],
         *,
         is_short: bool,
         is_permit: bool,
     ) -> Credential:
-        self._issued += 1
-        name = f"{'permit' if is_permit else 'token'}-{self._device}.{self._issued}"
+        name = f"{'permit' if is_permit else 'token'}-{self._device}.{len(self.issued) + 1}"
         issued = WallMs(wall - wall % 1_000)
         lifetime_s = self._random.randint(*_SHORT_S) if is_short else _LONG_S
         expires = WallMs(issued + 1_000 * lifetime_s)
-        return Credential(name, self._user, issued, expires, claims, is_permit)
+        self.issued.append(
+            Credential(name, self._user, issued, expires, claims, is_permit, (*visible_in,))
+        )
+        return self.issued[-1]
 
 
 # The restrictions that replicas store.
@@ -309,6 +332,10 @@ class StoredRules:
         """Return whether a process has not been paused for `PROMISED_MS`."""
         return self._is_long_ago(self._paused_ms.get(name))
 
+    def is_calm_for(self, span_ms: int) -> bool:
+        """Return whether nothing in the cluster has been disturbed for so long."""
+        return self._world.elapsed_ms - self._disturbed_ms > span_ms
+
     def binding(self, gateway: NodeName, key: Key) -> Restriction | None:
         """Return the greatest restriction under a key that binds a gateway."""
         if key not in self.strictest or not self.has_run(gateway):
@@ -361,6 +388,8 @@ _HIDDEN: Final = "P3"
 _LAST_SEEN: Final = "P4"
 #: A gateway needs no replica to notice an expiry, so it gets less time than for a rule.
 _EXPIRY_MS: Final = 500
+#: The entries of a holder that has died are gone after this time without a fault.
+_ORPHAN_MS: Final = 30_000
 
 
 def block_key(hidden: str, watcher: str) -> Key:
@@ -397,6 +426,7 @@ class _Membership:
     user: str
     room: str
     since_ms: int
+    device: str
 
 
 @dataclass(slots=True)
@@ -407,9 +437,11 @@ class Oracle:
     stored: StoredRules
     violation: Violation | None = None
     coverage: Counter[str] = field(default_factory=Counter)
+    #: {device: the issuer of its credentials}.
+    issuers: dict[str, Issuer] = field(default_factory=dict)
     _memberships: dict[str, _Membership] = field(default_factory=dict)
-    #: The sender of each broadcast, and why it was forbidden, if it was.
-    _broadcasts: list[tuple[str, tuple[str, str] | None]] = field(default_factory=list)
+    #: The sender of each broadcast, why it was forbidden, and whether she was to stay visible.
+    _broadcasts: list[tuple[str, tuple[str, str] | None, bool]] = field(default_factory=list)
 
     def report(self, invariant: str, what: str) -> None:
         """Record a violation, unless there is one already."""
@@ -422,11 +454,13 @@ class Oracle:
     def note_join(self, access: Access, room: str, ref: str) -> None:
         """Record that a device asks to join a room."""
         if any(one.opens(Action.JOIN, room) for one in (*access.tokens, *access.permits)):
-            self._memberships.setdefault(ref, _Membership(access.user, room, self.world.elapsed_ms))
+            entry = _Membership(access.user, room, self.world.elapsed_ms, access.name)
+            self._memberships.setdefault(ref, entry)
 
     def note_broadcast(self, access: Access, room: str) -> int:
         """Record that a device sends a broadcast, and return the number to send as payload."""
-        self._broadcasts.append((access.user, self.objection(access, Action.SAY, room)))
+        objection = self.objection(access, Action.SAY, room)
+        self._broadcasts.append((access.user, objection, self.stays_visible(access, room)))
         return len(self._broadcasts) - 1
 
     # The truth.
@@ -466,10 +500,34 @@ class Oracle:
                 return f"{credential.id} is revoked: {rule}"
         return None
 
-    def hiding(self, access: Access, user: str) -> Restriction | None:
-        """Return the block or the intent that hides a user from a watcher."""
+    def stays_visible(self, access: Access, room: str) -> bool:
+        """Return whether a device's gateway may still take a credential to show it in a room."""
+        is_lenient = not self.stored.has_run(access.gateway)
+        return any(
+            room in one.visible_in and (is_lenient or self.why_ended(access, one, room) is None)
+            for one in (*access.tokens[0 if is_lenient else -1 :], *access.permits)
+        )
+
+    def hiding(self, access: Access, user: str, ref: str = "") -> Restriction | None:
+        """Return the block or the intent that hides a user, or one entry, from a watcher."""
         block = self.stored.binding(access.gateway, block_key(user, access.user))
-        return block or self.stored.binding(access.gateway, intent_key(user))
+        if block is not None or self._may_be_visible(ref):
+            return block
+        return self.stored.binding(access.gateway, intent_key(user))
+
+    def _visible_by(self, ref: str) -> list[Credential]:
+        """Return all credentials that have ever kept an entry visible."""
+        if (entry := self._memberships.get(ref)) is None:
+            return []
+        return [one for one in self.issuers[entry.device].issued if entry.room in one.visible_in]
+
+    def _may_be_visible(self, ref: str) -> bool:
+        # The session of an expired token has its grace period, like any other.
+        return any(
+            self.world.now.wall - one.expires <= PROMISED_MS * (1 if one.is_permit else 2)
+            or not self.stored.is_calm_for(_ORPHAN_MS)
+            for one in self._visible_by(ref)
+        )
 
     # Frames.
 
@@ -479,7 +537,9 @@ class Oracle:
         for entry in entries:
             if entry.ref not in self._memberships:
                 self._object(access, _NEVER_ALLOWED, entry, f"its device may not join {room}")
-            self._judge_user(access, entry.key, entry)
+            self._judge_entry(access, entry.key, entry.ref, entry)
+            if entry.intent == IntentStatus.INVISIBLE:
+                self._object(access, _HIDDEN, entry, "no entry may tell that intent")
 
     def judge_leaves(self, access: Access, leaves: list[Leave], shown: Collection[str]) -> None:
         """Judge leaves. The watcher has the entries in `shown`, and needs their leaves."""
@@ -491,7 +551,7 @@ class Oracle:
             # After a goodbye, too, a resumed diff names entries that the watcher has missed.
             entry = self._memberships.get(leave.ref)
             is_older = entry is not None and entry.since_ms <= rule.since_ms + PROMISED_MS
-            if not (is_older and rule.row.key[2] == INTENT_KEY):
+            if not ((is_older or self._visible_by(leave.ref)) and rule.row.key[2] == INTENT_KEY):
                 self._object(access, _HIDDEN, leave, f"it lacks that entry, and {rule}")
 
     def judge_unreachable(self, access: Access, room: str, refs: list[str]) -> None:
@@ -499,16 +559,17 @@ class Oracle:
         if refs:
             self._judge_topic(access, room, "views with unreachable entries")
         for ref in refs:
-            self._judge_user(access, self._memberships[ref].user, f"the unreachable ref {ref}")
+            self._judge_entry(
+                access, self._memberships[ref].user, ref, f"the unreachable ref {ref}"
+            )
 
     def judge_count(self, access: Access, count: Count) -> None:
         """Judge a count: it may include only visible users that have ever joined the room."""
         self._judge_topic(access, count.topic, "counts")
-        visible = [user for user in USERS if self.hiding(access, user) is None]
         devices = [
             one.user
-            for one in self._memberships.values()
-            if one.room == count.topic and one.user in visible
+            for ref, one in self._memberships.items()
+            if one.room == count.topic and self.hiding(access, one.user, ref) is None
         ]
         if count.users > len(set(devices)) or count.devices > len(devices):
             self._object(access, _HIDDEN, count, f"it may see only the devices of {devices}")
@@ -540,21 +601,26 @@ class Oracle:
         if (status.last_seen or 0) > hidden_at or int(status.text or 0) > hidden_ms:
             self._object(access, _LAST_SEEN, status, f"that is newer than the hiding: {rule}")
 
-    def judge_broadcast(self, access: Access, room: str, number: int) -> None:
+    def judge_broadcast(self, access: Access, room: str, number: int, *, is_named: bool) -> None:
         """Judge a broadcast, for its listener and for its sender."""
         self._judge_topic(access, room, "broadcasts")
-        sender, objection = self._broadcasts[number]
+        sender, objection, stays_visible = self._broadcasts[number]
         what = f"broadcast {number} of {sender}"
         if objection is not None:
             self._object(access, objection[0], what, f"for the sender, {objection[1]}")
         block = self.stored.binding(access.gateway, block_key(sender, access.user))
         if block is not None:
             self._object(access, _HIDDEN, what, str(block))
+        intent = self.stored.binding(access.gateway, intent_key(sender))
+        if intent is not None and is_named and stays_visible:
+            self.coverage["named broadcasts of invisible users"] += 1
+        elif intent is not None and is_named:
+            self._object(access, _HIDDEN, f"{what} with her name", str(intent))
 
     def judge_shown(self, access: Access, room: str, entries: Collection[Entry]) -> None:
         """Judge the entries that a live subscriber still shows."""
         for entry in entries:
-            self._judge_user(access, entry.key, f"no leave in {room} for {entry}")
+            self._judge_entry(access, entry.key, entry.ref, f"no leave in {room} for {entry}")
 
     def judge_open(self, access: Access) -> None:
         """Judge a connection that has been open for `PROMISED_MS`."""
@@ -576,10 +642,12 @@ class Oracle:
             if self.world.network.cuts:
                 self.coverage["frames while a user was hidden, in a partition"] += 1
 
-    def _judge_user(self, access: Access, user: str, sent: object) -> None:
-        rule = self.hiding(access, user)
+    def _judge_entry(self, access: Access, user: str, ref: str, sent: object) -> None:
+        rule = self.hiding(access, user, ref)
         if rule is not None:
             self._object(access, _HIDDEN, sent, str(rule))
+        elif self._visible_by(ref) and self.hiding(access, user) is not None:
+            self.coverage["entries of invisible users that stay visible"] += 1
 
     def _note_effect(self, access: Access, leave: Leave) -> None:
         if self.stored.versions(block_key(leave.key, access.user)):

@@ -103,7 +103,10 @@ def _watchers_see_what_they_may(oracle: Oracle, watchers: list[Watcher]) -> Iter
         access = _access(watcher)
         visible = [one for one in _sockets(watchers) if _is_visible(oracle, one, access.user)]
         for room in ROOMS:
-            yield from _room(oracle, watcher, room, visible)
+            there = [
+                one for one in _sockets(watchers) if _is_visible(oracle, one, access.user, room)
+            ]
+            yield from _room(oracle, watcher, room, there)
         for user in USERS:
             status = watcher.statuses.get(user)
             shown = None if status is None else status.status
@@ -151,14 +154,19 @@ def _broadcasts_arrive(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]
             access = _access(listener)
             block = oracle.stored.versions(block_key(sender.persona.user, access.user))
             is_due = not (block or oracle.objection(access, Action.WATCH, room))
-            if is_due and number not in listener.broadcasts:
+            is_named = None if number is None else listener.broadcasts.get(number)
+            if is_due and is_named is None:
                 yield f"{listener.name} misses the broadcast of {sender.name} in {room}"
+            elif is_due and is_named != _is_visible(oracle, sender, access.user, room):
+                how = "with" if is_named else "without"
+                yield f"{listener.name} hears {sender.name} in {room} {how} her name"
 
 
-def _is_visible(oracle: Oracle, device: Subscriber, watcher: str) -> bool:
+def _is_visible(oracle: Oracle, device: Subscriber, watcher: str, room: str = "") -> bool:
     """Go by what the replicas store. `Oracle.hiding` also counts a lift that a crash has lost."""
-    keys = (block_key(device.persona.user, watcher), intent_key(device.persona.user))
-    return not any(map(oracle.stored.versions, keys))
+    user, versions = device.persona.user, oracle.stored.versions
+    is_hidden = versions(intent_key(user)) and not oracle.stays_visible(_access(device), room)
+    return not (is_hidden or versions(block_key(user, watcher)))
 
 
 def _sockets(watchers: list[Watcher]) -> list[Subscriber]:

@@ -179,7 +179,8 @@ class Watcher:
         self.persona = persona
         self.name = f"{persona.user}/{persona.index}"
         self.random = Random(f"{world.seed}/watcher {persona.index}")
-        self.issuer = Issuer(persona.user, persona.index, self.random)
+        self.issuer = Issuer(persona.user, persona.index, self.random, persona.visible_in)
+        oracle.issuers[self.name] = self.issuer
         self.token = self.issuer.token(world.now.wall, lasts=False)
         #: All permits of the device. It shows the unexpired ones on each connection and query.
         self.permits: list[Credential] = []
@@ -317,8 +318,8 @@ class Subscriber(Watcher):
         self.session: SessionId | None = None
         #: The rooms that the device wants to be in.
         self.joined = dict.fromkeys(ROOMS if self.is_socket else ())
-        #: The numbers of the broadcasts that it has received.
-        self.broadcasts: set[int] = set()
+        #: {the number of a broadcast that it has received: whether that named its sender}.
+        self.broadcasts: dict[int, bool] = {}
         self._resume = 0
         self._mark: str | None = None
         self._ids = count(1)
@@ -460,8 +461,9 @@ class Subscriber(Watcher):
         elif isinstance(frame, ViewFrame):
             oracle.judge_unreachable(link.access, frame.scope, frame.unreachable)
         elif isinstance(frame, Said):
-            oracle.judge_broadcast(link.access, frame.topic.partition("/")[2], int(frame.payload))
-            self.broadcasts.add(int(frame.payload))
+            room, number = frame.topic.partition("/")[2], int(frame.payload)
+            oracle.judge_broadcast(link.access, room, number, is_named=frame.is_named)
+            self.broadcasts[number] = frame.is_named
         elif isinstance(frame, Mark):
             self._mark = frame.cursor
         elif isinstance(frame, Welcome):

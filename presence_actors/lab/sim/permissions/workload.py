@@ -81,7 +81,11 @@ KNOBS: Final = Knobs(
 
 
 def draw_watchers(plan: RunPlan, random: Random) -> list[Persona]:
-    """Draw a socket for each user, and a further socket, an event stream and a poller."""
+    """Draw a socket for each user, and a further socket, an event stream and a poller.
+
+    With every third seed, some credentials of each device keep its user visible in two rooms.
+    """
+    visible, rooms = Random(f"{plan.seed}/visible"), 2 if plan.seed % 3 == 1 else 0
     gateways = [name for name in plan.hosts if is_gateway(name)]
     devices = [(user, "socket") for user in USERS]
     devices += [(random.choice(USERS), kind) for kind in ("socket", "stream", "poller")]
@@ -95,6 +99,7 @@ def draw_watchers(plan: RunPlan, random: Random) -> list[Persona]:
             gateways=random.sample(gateways, random.randint(1, len(gateways))),
             arrives_ms=random.randrange(3_000),
             pace_ms=random.choice([400, 800, 1_500]),
+            visible_in=visible.sample(ROOMS, rooms),
         )
         for index, (user, kind) in enumerate(devices)
     ]

@@ -46,6 +46,7 @@ __all__ = [
     "ROOMS",
     "Fate",
     "draw_ailments",
+    "draw_faults",
     "draw_gray",
     "draw_outages",
     "draw_pool",
@@ -130,7 +131,15 @@ def lost_by(fault: PlannedFault, plan: RunPlan) -> NodeName | None:
 
 
 def draw_promise(seed: int) -> RunPlan:
-    """Return the plan of a seed. An overload comes with its last fault, or some time after it."""
+    """Return the plan of a seed. Two users in three stay visible in a room, on all devices."""
+    plan, random = draw_faults(seed), Random(f"{seed}/visible")
+    users = sorted({one.user for one in plan.people})
+    rooms = {user: random.sample(ROOMS, random.choice([0, 1, 1])) for user in users}
+    return replace(plan, people=[replace(one, visible_in=rooms[one.user]) for one in plan.people])
+
+
+def draw_faults(seed: int) -> RunPlan:
+    """Return that plan without such rooms. An overload comes with its last fault, or after it."""
     if seed // 10 % 10 in _POOL_TENS:
         return draw_pool(seed)
     if seed % _LARGE_EVERY in _GRAY_DIGITS:

@@ -350,3 +350,17 @@ def test_a_token_or_a_permit_names_the_rooms_that_an_invisible_user_keeps() -> N
         mint_permit("eve", key=KEY, join=["a"], keep=["b"])
     with pytest.raises(TypeError, match="not a string"):
         mint("eve", key=KEY, keep="table")
+
+
+def test_the_rooms_in_which_she_stays_visible_are_patterns_only_in_a_token() -> None:
+    verifier = TokenVerifier(KEY)
+    token = verifier.verify(mint("eve", key=KEY, keep=["hall"], visible_in=["t*"]))
+    assert [name in token.visible_in for name in ("t*", "t1", "hall")] == [True, True, False]
+    assert token.grants is None
+    permit = verifier.verify_permit(mint_permit("eve", key=KEY, join=["t*"], visible_in=["t*"]))
+    assert [name in permit.visible_in for name in ("t*", "t1")] == [True, False]
+    assert verifier.verify(mint("eve", key=KEY, keep=["hall"])).visible_in is None
+    with pytest.raises(UsageError, match="shows her in 'b', but does not open it"):
+        mint_permit("eve", key=KEY, join=["a"], visible_in=["b"])
+    with pytest.raises(UsageError, match="open gateway has no keep and no visible_in"):
+        mint("eve", key=None, visible_in=["b"])
