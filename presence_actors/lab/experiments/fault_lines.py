@@ -1,37 +1,23 @@
-"""Reads the faults of an experiment from lines such as `10s cut a | b c for 30s`.
+"""Turns the lines of a schedule (`lab.fault_language`) into the faults of an experiment.
 
-A line has a time, a verb, and what the verb applies to. It may end with `for TIME`, and then with
-`every TIME until TIME`. Sites are letters. Links are given as groups of sites: `a | b c` are those
-between the groups, `a -> b c` only those that leave the first, and one group stands against the
-rest. The named topologies are such lines too.
-
-Faults of one link may overlap. A cut then hides the others, and a later fault an earlier one.
+The named topologies are such lines too. Faults of one link may overlap. A cut then hides the
+others, and a later fault an earlier one.
 """
 
 from __future__ import annotations
 
-import difflib
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import groupby, pairwise, permutations, product
-from string import ascii_lowercase
+from itertools import groupby, pairwise, permutations
 from typing import Final
 
-from presence_actors.cli.quantities import parse_share, parse_span
-from presence_actors.errors import ConfigError
 from presence_actors.lab.experiments.schedule import Link, SiteFault, SiteFaultKind, site_name
+from presence_actors.lab.fault_language import NEVER, BadLine, Line, read_lines
 
 __all__ = ["SITES_MAX", "BadLine", "read_faults", "sites_named"]
 
 SITES_MAX: Final = 9
-
-_FAULTS_MAX: Final = 100_000
-#: The judge needs some calm before the first fault.
-_FIRST_MS: Final = 1_000
-_LAST_MS: Final = 2 * 86_400_000
-_NEVER: Final = 1 << 62
 
 _OF_LINKS: Final = {
     "cut": SiteFaultKind.CUT,
@@ -52,52 +38,13 @@ _ENDINGS: Final = {
     "resume": (SiteFaultKind.PAUSE,),
     "restart": (SiteFaultKind.KILL, SiteFaultKind.POWER_OFF),
 }
-_LINE: Final = re.compile(
-    r"(?:at )?(?P<at>\S+?):? (?P<verb>\S+)(?: (?P<amount>[\d.]\S*))?(?P<sites>.*?)"
-    r"(?: for (?P<span>\S+))?(?: every (?P<every>\S+))?(?: until (?P<until>\S+))?"
-)
-_FORM: Final = "must be a time, a verb and sites, as in '10s cut a | b for 30s'"
-
-
-class BadLine(ConfigError):
-    """A line makes no sense. `index` is its position among the lines."""
-
-    def __init__(self, index: int, text: str, constraint: str) -> None:
-        super().__init__(f"fault {index + 1}", text, constraint)
-        self.index = index
-
-
-@dataclass(frozen=True, slots=True)
-class _Line:
-    index: int
-    text: str
-    verb: str
-    amount: float
-    groups: list[list[int]]
-    is_one_way: bool
-    #: The start and the end of each time that the line takes effect.
-    spans: list[tuple[int, int]]
-
-    @property
-    def sites(self) -> list[int]:
-        return [site for group in self.groups for site in group]
-
-    def links(self, sites: int) -> list[Link]:
-        groups = self.groups or [[site] for site in range(sites)]
-        if len(groups) == 1:
-            groups = [*groups, [site for site in range(sites) if site not in groups[0]]]
-        sides = pairwise(groups) if self.is_one_way else permutations(groups, 2)
-        return [link for senders, receivers in sides for link in product(senders, receivers)]
-
-    def error(self, constraint: str) -> BadLine:
-        return BadLine(self.index, self.text, constraint)
 
 
 @dataclass(slots=True)
 class _Effect:
     """One time that a line impairs one link or one site."""
 
-    line: _Line
+    line: Line
     kind: SiteFaultKind
     target: Link | int
     start_ms: int
@@ -133,111 +80,21 @@ def read_faults(lines: tuple[str, ...], sites: int) -> tuple[SiteFault, ...]:
             begun = _begin(line, start_ms, end_ms, active, sites)
             effects += begun
             active += begun
-    lost = [one for one in active if one.kind.is_loss_of_site and one.end_ms == _NEVER]
+    lost = [one for one in active if one.kind.is_loss_of_site and one.end_ms == NEVER]
     if len(lost) == sites:
         raise lost[-1].line.error("ends the last site for good, so nobody would watch")
     return tuple(sorted(_faults_of(effects, sites), key=lambda fault: fault.start_ms))
 
 
-# One line.
-
-
-def _read_all(lines: Sequence[str]) -> list[_Line]:
-    read, count = [], 0
-    for index, text in enumerate(lines):
-        try:
-            read.append(_read(index, text))
-        except ConfigError as error:
-            part = f"{error.knob} {error.value!r} " if error.knob else ""
-            raise BadLine(index, text, part + error.constraint) from None
-        if (count := count + len(read[-1].spans)) > _FAULTS_MAX:
-            raise read[-1].error(f"makes more than {_FAULTS_MAX:,} faults")
+def _read_all(lines: Sequence[str]) -> list[Line]:
+    read = read_lines(lines, sites_max=SITES_MAX)
+    for line in read:
+        if line.verb not in (*_KINDS, *_ENDINGS) or line.is_rising or line.is_removed:
+            raise line.error("only the simulator can make this; use `presence sim --schedule`")
     return read
 
 
-def _refusal(constraint: str) -> ConfigError:
-    return ConfigError("", "", constraint)
-
-
-def _read(index: int, text: str) -> _Line:
-    plain = " ".join(text.lower().replace("→", "->").split())
-    plain = re.sub(r"(?<=\d) (?=(?:ms|s|min|m)\b|%)", "", plain)
-    plain = re.sub(r"\b(power|cut)[ _]?(off|gateway|devices)\b", r"\1-\2", plain)
-    if (found := _LINE.fullmatch(plain)) is None or not found["at"][0].isdigit():
-        raise _refusal(_FORM)
-    verb, verbs = found["verb"], [*_KINDS, *_ENDINGS]
-    if verb not in verbs:
-        close = difflib.get_close_matches(verb, verbs, n=1)
-        advice = f"did you mean {close[0]}?" if close else f"choose one of {', '.join(verbs)}"
-        raise _refusal(f"{verb} is no verb; {advice}")
-    groups, is_one_way = _groups(verb, found["sites"])
-    amount, spans = _amount(verb, found["amount"]), _spans(verb, found)
-    return _Line(index, text, verb, amount, groups, is_one_way, spans)
-
-
-def _amount(verb: str, text: str | None) -> float:
-    if verb not in ("loss", "delay"):
-        if text:
-            raise _refusal(f"{verb} takes letters for sites, and a length only after 'for'")
-        return 0
-    if not text:
-        example = "loss 20%" if verb == "loss" else "delay 200ms"
-        raise _refusal(f"needs its amount after the verb, as in '{example} a | b'")
-    return parse_share("the loss", text) if verb == "loss" else _time("the delay", text)
-
-
-def _groups(verb: str, text: str) -> tuple[list[list[int]], bool]:
-    is_one_way, letters = "->" in text, ascii_lowercase[:SITES_MAX]
-    groups = [part.replace(",", " ").split() for part in re.split(r"\||->", text)]
-    names = [name for group in groups for name in group]
-    if odd := [name for name in names if name not in [*letters]]:
-        raise _refusal(f"{odd[0]} is no site; sites are letters from a to {letters[-1]}")
-    if twice := [name for name in names if names.count(name) > 1]:
-        raise _refusal(f"names site {twice[0]} twice")
-    if groups == [[]] and verb in ("heal", "loss", "delay"):
-        return [], False
-    if not all(groups):
-        raise _refusal("needs sites on each side" if len(groups) > 1 else f"{verb} needs a site")
-    if len(groups) > 1 and verb not in (*_OF_LINKS, "heal"):
-        raise _refusal(f"{verb} takes sites, and no links")
-    if is_one_way and len(groups) > 2:  # noqa: PLR2004
-        raise _refusal("a one-way fault has two sides")
-    return [[letters.index(name) for name in group] for group in groups], is_one_way
-
-
-def _time(name: str, text: str) -> int:
-    if (span_ms := parse_span(name, text)) > _LAST_MS:
-        raise ConfigError(name, text, "must be at most 2d")
-    return span_ms
-
-
-def _spans(verb: str, found: re.Match[str]) -> list[tuple[int, int]]:
-    if re.fullmatch(r"0+\D*", found["at"]) or (at_ms := _time("the time", found["at"])) < _FIRST_MS:
-        raise _refusal("must not begin before 1s, since a run starts with a calm")
-    span_ms, every_ms, until_ms = (
-        _time(name, found[key]) if found[key] else 0
-        for name, key in (("the length", "span"), ("the period", "every"), ("the end", "until"))
-    )
-    if verb in _ENDINGS and (span_ms or every_ms or until_ms):
-        raise _refusal(f"{verb} happens once; give the fault itself a 'for' and an 'every'")
-    if until_ms and until_ms <= at_ms:
-        raise _refusal("'until' must be later than the start")
-    if not every_ms:
-        if span_ms and until_ms:
-            raise _refusal("has both 'for' and 'until', which needs an 'every'")
-        return [(at_ms, at_ms + span_ms if span_ms else until_ms or _NEVER)]
-    if not (span_ms and until_ms):
-        raise _refusal("a fault repeats as in 'for 5s every 20s until 2m'")
-    if span_ms >= every_ms:
-        raise _refusal("'for' must be shorter than 'every', or the fault would never pause")
-    starts = range(at_ms, until_ms, every_ms)[: _FAULTS_MAX + 1]
-    return [(start_ms, min(start_ms + span_ms, until_ms)) for start_ms in starts]
-
-
-# The lines together.
-
-
-def _require_fit(lines: list[_Line], sites: int) -> None:
+def _require_fit(lines: list[Line], sites: int) -> None:
     kinds = {_KINDS[line.verb] for line in lines if line.verb in _KINDS}
     for line in lines:
         if beyond := [site for site in line.sites if site >= sites]:
@@ -252,7 +109,7 @@ def _require_fit(lines: list[_Line], sites: int) -> None:
 
 
 def _begin(
-    line: _Line, start_ms: int, end_ms: int, active: list[_Effect], sites: int
+    line: Line, start_ms: int, end_ms: int, active: list[_Effect], sites: int
 ) -> list[_Effect]:
     kind = _KINDS[line.verb]
     if line.verb in _OF_LINKS:
@@ -264,7 +121,7 @@ def _begin(
     return [_Effect(line, kind, site, start_ms, end_ms) for site in line.sites]
 
 
-def _end(line: _Line, at_ms: int, active: list[_Effect], sites: int) -> None:
+def _end(line: Line, at_ms: int, active: list[_Effect], sites: int) -> None:
     targets: list[Link | int] = [*line.links(sites), *(line.sites or range(sites))]
     ended = [
         one
@@ -319,7 +176,7 @@ def _fault(
     return SiteFault(
         kind=effect.kind,
         start_ms=start_ms,
-        end_ms=None if end_ms == _NEVER else end_ms,
+        end_ms=None if end_ms == NEVER else end_ms,
         links=tuple(sorted(links)),
         site=site,
         amount=effect.line.amount,

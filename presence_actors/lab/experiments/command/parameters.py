@@ -429,6 +429,8 @@ def read_file(path: Path) -> Fields:
     settings: Fields = {}
     remedy = "give a file, or a topology of `presence experiment list`"
     for key_path, given, _, where in read_entries(path, "experiment file", remedy):
+        if key_path[0] == "promise":
+            continue  # The shards and users of `presence sim --schedule`.
         is_setting = len(key_path) > 1 and plain_name(key_path[0]) in _SETTINGS
         into = settings if is_setting else fields
         try:
