@@ -70,6 +70,7 @@ __all__ = [
     "NotifyGone",
     "OpenConnection",
     "PassOn",
+    "PingSocket",
     "Presence",
     "RefusalHappened",
     "ReplicaEffect",
@@ -216,6 +217,12 @@ class CloseClient(msgspec.Struct, frozen=True, tag=True):
     reason: str
 
 
+class PingSocket(msgspec.Struct, frozen=True, tag=True):
+    """Send a WebSocket ping, which needs no program to answer it. Answered by `SocketAnswered`."""
+
+    connection: ConnectionId
+
+
 class LimitReached(msgspec.Struct, frozen=True, tag=True):
     """Count and log the refusals of one user since the last tick."""
 
@@ -284,7 +291,17 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
 
 ReplicaEffect = Send | Report | Notify | NotifyGone
 WorkerEffect = Send | Report | Dial | Notify | NotifyGone | Save | Discard | RestoreResult
-GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult | LimitReached
+GatewayEffect = (
+    Send
+    | Deliver
+    | PassOn
+    | Mark
+    | CloseClient
+    | PingSocket
+    | Answer
+    | CommandResult
+    | LimitReached
+)
 
 #: An earlier name, which is released.
 Acted = CommandResult

@@ -84,6 +84,7 @@ __all__ = [
     "ServerSent",
     "SessionEvent",
     "ShedRequested",
+    "SocketAnswered",
     "TokenRenewed",
     "Worker",
     "WorkerEvent",
@@ -230,6 +231,12 @@ class HeartbeatsReceived(msgspec.Struct, frozen=True, tag=True):
     """
 
     connections: list[ConnectionId]
+
+
+class SocketAnswered(msgspec.Struct, frozen=True, tag=True):
+    """A WebSocket pong came after a `PingSocket`."""
+
+    connection: ConnectionId
 
 
 class ClientRefused(msgspec.Struct, frozen=True, tag=True):
@@ -389,6 +396,7 @@ GatewayEvent = (
     | GuestConnected
     | ClientSent
     | HeartbeatsReceived
+    | SocketAnswered
     | ClientRefused
     | ClientDisconnected
     | ClientLagging

@@ -404,7 +404,7 @@ _BECAUSE: Final = {
     StatusRule.UNREACHABLE: "the gateway or the replica of every entry is out of contact",
     StatusRule.NOT_SYNCED: "this gateway has no synced data yet, or has lost its replicas",
     StatusRule.NO_ENTRY: "the user has no session",
-    StatusRule.IDLE: "no reachable device has been used for auto_away_ms",
+    StatusRule.IDLE: "each reachable device is dormant, or has not been used for auto_away_ms",
     StatusRule.GRACE: "the connection is lost, but the session stays until its grace period ends",
     StatusRule.GATEWAY_GRACE: "the session's gateway has restarted or does not answer, and the "
     "entry stays while the client may resume",

@@ -30,6 +30,7 @@ __all__ = [
     "DEAD_NOTIFICATIONS_MAX",
     "DETAILS_DEPTH_MAX",
     "DEVICE_CHARACTERS_MAX",
+    "DORMANT_MS_MAX",
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
     "EMOJI_CHARACTERS_MAX",
@@ -198,6 +199,9 @@ HELLO_WAIT_MS_MIN: Final = 500
 #: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if
 #: the browser throttles the timers of a background page. On expiry: close 4508.
 GUEST_LEASE_MS_MIN: Final = 90_000
+#: How long a client may be dormant. A frozen tab, or a proxy whose client is gone, would answer
+#: WebSocket pings for ever. Beyond: close 4508.
+DORMANT_MS_MAX: Final = 300_000
 #: Topics and users of one query. Beyond: HTTP 400.
 QUERY_TOPICS_MAX: Final = 1_000
 #: Entries in the answer to one query. Beyond: further pages.

@@ -22,6 +22,7 @@ from presence_actors.core.instants import WallMs
 
 __all__ = [
     "CONFIRMED_CAP",
+    "DORMANT_CAP",
     "DOUBT_CAP",
     "MESSAGES_CAP",
     "OTHER_USER",
@@ -83,6 +84,8 @@ CONFIRMED_CAP: Final = "confirmed"
 STATUSES_CAP: Final = "statuses"
 #: In `Hello.caps`: the client's timers may be late, and it answers `Pong.prompt` with a ping.
 PROMPT_CAP: Final = "prompt"
+#: In `Hello.caps`: as `PROMPT_CAP`, and the session is to last while only the socket answers.
+DORMANT_CAP: Final = "dormant"
 #: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
 MESSAGES_CAP: Final = "messages"
 #: In both: the gateway sends `OwnIntent`, and takes `Amend`.
@@ -329,6 +332,8 @@ class Ping(msgspec.Struct, frozen=True, tag="ping", kw_only=True, omit_defaults=
 
     t: int | float | None = None
     quiet: bool = False
+    #: Whether the client's timers stand still, so that only a frame has made it send this.
+    dormant: bool = False
 
 
 class Listen(msgspec.Struct, frozen=True, tag="listen", kw_only=True, omit_defaults=True):

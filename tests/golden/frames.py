@@ -113,6 +113,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "say-typing": Speak(topic="room:lobby", event="typing", payload={"typing": True}),
     "ping": Ping(t=1_764_000_060_000),
     "ping-quiet": Ping(quiet=True),
+    "ping-dormant": Ping(dormant=True),
     "bye": Bye(),
     "bye-lingering": Bye(linger_ms=1_800),
     "bye-rooms": Bye(linger_ms=15_000, rooms_ms=2_000),

@@ -1566,10 +1566,26 @@ MUTANTS: Final = (
     Mutant(
         "prompt no hidden page",
         "presence_actors/core/gateway/clients/connection.py",
-        "if self._lease_ms < _THROTTLED_MS:",
-        "if False:",
+        " or self._lease_ms < _THROTTLED_MS:",
+        ":",
         "tests/unit/core/gateway/clients/test_prompts.py",
         "only_answers_prompts",
+    ),
+    Mutant(
+        "keep a frozen tab for ever",
+        "presence_actors/core/gateway/clients/connection.py",
+        "if is_dormant and connection.dormant_since is None:",
+        "if is_dormant:",
+        "tests/unit/core/gateway/clients/test_dormancy.py",
+        "until_its_time_is_over",
+    ),
+    Mutant(
+        "move a dormant client",
+        "presence_actors/core/gateway/clients/shedding.py",
+        "and connection.dormant_since is None",
+        "",
+        "tests/unit/core/gateway/clients/test_dormancy.py",
+        "levelling_moves",
     ),
     Mutant(
         "back off for longer than the gateway waits",

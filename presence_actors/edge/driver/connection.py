@@ -47,6 +47,10 @@ class Conn(Protocol):
         """Send the bytes that a direct send left over."""
         ...
 
+    def ping(self) -> None:
+        """Send a WebSocket ping, ahead of the buffered frames. Report pongs with `ponged`."""
+        ...
+
     def close(self, code: int, reason: str) -> None:
         """Flush and start the closing handshake. Abort if the client does not answer in time."""
         ...
@@ -79,6 +83,9 @@ class FlushOnlyConn:
     def send_rest(self, data: bytes) -> None:
         """Raise, because `take` never returns data."""
         raise NotImplementedError(f"{len(data)} bytes left over, but take() returns no data")
+
+    def ping(self) -> None:
+        """Do nothing, since only a WebSocket has pings."""
 
 
 class TransportConn(FlushOnlyConn):
@@ -189,6 +196,8 @@ class Client:
     registered: bool = False
     #: The protocol's heartbeat frame, once the connection is registered.
     heartbeat: str | bytes | None = None
+    #: Whether the machine waits for a pong. Any other pong costs no event.
+    is_pinged: bool = False
     #: Whether the connection is closing. No further frame is read or written.
     closing: bool = False
     #: Whether the client was reported to the machine as lagging, and has not caught up yet.

@@ -28,6 +28,7 @@ from presence_actors.core.effects import (
     LimitReached,
     Mark,
     PassOn,
+    PingSocket,
     Send,
 )
 from presence_actors.core.events import (
@@ -44,6 +45,7 @@ from presence_actors.core.events import (
     GuestConnected,
     HeartbeatsReceived,
     PermitShown,
+    SocketAnswered,
     TokenRenewed,
 )
 from presence_actors.core.gateway.clients.lifecycle import LAPSED
@@ -401,6 +403,13 @@ class GatewayDriver:
                 is_behind=client.batched > 1,
             )
 
+    def ponged(self, connection: ConnectionId) -> None:
+        """Handle a WebSocket pong."""
+        client = self._clients.get(connection)
+        if client is not None and client.is_pinged and not client.closing:
+            client.is_pinged = False
+            self.host.post(SocketAnswered(connection))
+
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
         """Refuse a frame that the connection could not read, such as an oversized one."""
         self._catch_up()
@@ -676,12 +685,20 @@ class GatewayDriver:
                 client = self._clients.get(effect.connection)
                 if client is not None:
                     self._close(client, effect.code, effect.reason)
+            case PingSocket():
+                self._ping(effect.connection)
             case Answer() | CommandResult():
                 self.requests.answered(effect)
             case LimitReached():
                 self.abuse.report_user(effect.limit, effect.user, effect.count)
             case _:
                 assert_never(effect)
+
+    def _ping(self, connection: ConnectionId) -> None:
+        client = self._clients.get(connection)
+        if client is not None and not client.closing:
+            client.is_pinged = True
+            client.conn.ping()
 
     def _close(self, client: Client, code: int, reason: str) -> None:
         if code == CloseCode.TOO_SLOW:

@@ -20,6 +20,7 @@ from presence_actors.edge.sockets.websocket import (
     BINARY,
     CLOSE,
     DISCARD_MS,
+    PING,
     TEXT,
     TOO_BIG,
     Admitted,
@@ -51,8 +52,15 @@ class AiohttpConn(TransportConn):
         if not self._buffered:
             return
         buffered, self._buffered = self._buffered, []
+        self._send(buffered[0] if len(buffered) == 1 else b"".join(buffered))
+
+    def ping(self) -> None:
+        """Send a WebSocket ping."""
+        self._send(data_frame(PING, b""))
+
+    def _send(self, data: bytes) -> None:
         if self._closing is None and not self._socket.closed and not self._transport.is_closing():
-            self._transport.write(buffered[0] if len(buffered) == 1 else b"".join(buffered))
+            self._transport.write(data)
 
     def close(self, code: int, reason: str) -> None:
         """Flush and start the closing handshake. Abort if the client does not answer in time."""
@@ -95,6 +103,7 @@ class _Socket(web.WebSocketResponse):
             heartbeat=lease_ms / 1_500,
             protocols=() if admitted.protocol is None else (admitted.protocol,),
             compress=False,
+            autoping=False,  # It would swallow the pongs.
             # aiohttp refuses a frame of exactly this size, too.
             max_msg_size=admitted.frame_bytes_max + 1,
         )
@@ -137,6 +146,10 @@ async def serve_socket(
             match message.type:
                 case WSMsgType.TEXT | WSMsgType.BINARY:
                     driver.received(connection, message.data)
+                case WSMsgType.PING:
+                    await socket.pong(message.data)
+                case WSMsgType.PONG:
+                    driver.ponged(connection)
                 case WSMsgType.CLOSE:
                     orderly = admitted.is_orderly_close(int(message.data), message.extra or "")
                     break

@@ -171,6 +171,11 @@ class PicowsConn(WSListener):
         """Send the bytes that a direct send left over."""
         self._wire.write(data)
 
+    def ping(self) -> None:
+        """Send a WebSocket ping."""
+        if self._transport is not None:
+            self._transport.send_ping()
+
     def close(self, code: int, reason: str) -> None:
         """Flush and start the closing handshake. Abort if the client does not answer in time."""
         if self._closing is None and self._transport is not None:
@@ -225,7 +230,9 @@ class PicowsConn(WSListener):
         elif kind is _PING:
             if self.unsent_bytes <= _PONG_UNSENT_BYTES_MAX:
                 transport.send_pong(frame.get_payload_as_bytes())
-        elif kind is not _PONG:
+        elif kind is _PONG:
+            self._sockets.driver.ponged(self._connection)
+        else:
             self._on_fragment(kind, frame)
 
     def on_ws_disconnected(self, _transport: WSTransport) -> None:
@@ -258,8 +265,8 @@ class PicowsConn(WSListener):
             self._received_frame, self._silent_rounds = False, 0
             return
         self._silent_rounds += 1
-        if self._silent_rounds == _PING_AFTER_ROUNDS and self._transport is not None:
-            self._transport.send_ping()
+        if self._silent_rounds == _PING_AFTER_ROUNDS:
+            self.ping()
         elif self._silent_rounds >= _DROP_AFTER_ROUNDS:
             self._wire.abort()
 

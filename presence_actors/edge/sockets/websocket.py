@@ -25,6 +25,7 @@ __all__ = [
     "CLOSE",
     "DISCARD_MS",
     "HEAD_BYTES_MAX",
+    "PING",
     "SWITCHING",
     "TEXT",
     "TOO_BIG",
@@ -62,6 +63,7 @@ SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade
 TEXT: Final = 0x1
 BINARY: Final = 0x2
 CLOSE: Final = 0x8
+PING: Final = 0x9
 _FINAL: Final = 0x80
 _SHORT_MAX: Final = 125
 _MEDIUM_MAX: Final = 0xFFFF

@@ -9,8 +9,13 @@ import asyncio
 import pytest
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.effects import Deliver
-from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientSent
+from presence_actors.core.effects import Deliver, PingSocket
+from presence_actors.core.events import (
+    ClientConnected,
+    ClientDisconnected,
+    ClientSent,
+    SocketAnswered,
+)
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Ok, Ping
 from presence_actors.edge.driver.limits import EdgeLimits
@@ -163,6 +168,19 @@ async def test_an_unsolicited_pong_is_ignored(play: Play) -> None:
         raw = await RawSocket.open(gateway)
         raw.send(frame(FINAL | PONG, b"unasked"))
         assert await raw.is_served()
+
+
+async def test_the_machine_can_ping_and_is_told_of_one_pong(play: Play) -> None:
+    """So a client cannot cause events with further pongs."""
+    async with Gateway() as gateway:
+        raw = await RawSocket.open(gateway)
+        assert await raw.is_served()
+        (connection,) = [one.connection for one in gateway.machine.told(ClientConnected)]
+        gateway.perform(PingSocket(connection))
+        assert await raw.frame() == (FINAL | PING, b"")
+        raw.send(2 * frame(FINAL | PONG, b""))
+        assert await raw.is_served()
+        assert gateway.machine.told(SocketAnswered) == [SocketAnswered(connection)]
 
 
 # ------------------------------------------------------------------------------------- fragments

@@ -41,6 +41,7 @@ from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
     CONFIRMED_CAP,
+    DORMANT_CAP,
     DOUBT_CAP,
     MESSAGES_CAP,
     OTHER_USER,
@@ -136,8 +137,9 @@ class Admission:
         connection.takes_own = OWN_CAP in hello.caps
         if CONFIRMED_CAP in hello.caps:
             gateway.subscriptions.confirming.add(connection.id)
-        if PROMPT_CAP in hello.caps:
-            self._connections.heartbeats.begin_prompts(connection.id)
+        connection.may_be_dormant = DORMANT_CAP in hello.caps
+        if connection.may_be_dormant or PROMPT_CAP in hello.caps:
+            self._connections.heartbeats.begin_prompts(connection)
         if DOUBT_CAP in hello.caps:
             self._connections.doubts.note_capable(connection.id)
         self._connections.close_kicked(session.topic)

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import filterfalse
 from typing import Final, NamedTuple, cast
 
 from crdt import VersionVector
+from presence_actors.core.effects import PingSocket
 from presence_actors.core.gateway.access.credentials import Credentials
-from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.session import SessionKey
+from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.limits import DUE_AT_ONCE, REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
+from presence_actors.core.limits import (
+    DORMANT_MS_MAX,
+    DUE_AT_ONCE,
+    REQUESTS_COOLDOWN_MS,
+    REQUESTS_PER_SECOND_MAX,
+)
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
@@ -32,6 +39,8 @@ __all__ = ["Connection", "Heartbeats", "Subscription"]
 
 #: A browser may run the timers of a hidden page only this often.
 _THROTTLED_MS: Final = 60_000
+#: A dormant client is prompted at least this often. Only a frame lets it renew its credentials.
+_DORMANT_PROMPT_MS: Final = 10_000
 
 
 class Subscription(NamedTuple):
@@ -66,6 +75,7 @@ class Connection:
         "account",
         "bad_frames",
         "credentials",
+        "dormant_since",
         "friends",
         "held",
         "hello_at",
@@ -73,6 +83,7 @@ class Connection:
         "is_first",
         "lease_ms",
         "listening",
+        "may_be_dormant",
         "rooms",
         "session",
         "supports_counts",
@@ -106,6 +117,9 @@ class Connection:
         self.is_first = False
         #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP` and `OWN_CAP`.
         self.takes_doubt = self.takes_lists = self.takes_own = False
+        #: Whether it has announced `DORMANT_CAP`, and since when it is dormant.
+        self.may_be_dormant = False
+        self.dormant_since: Instant | None = None
         #: The subscribed rooms and users.
         self.rooms: dict[Topic, Subscription] = {}
         self.friends = FriendList()
@@ -204,17 +218,32 @@ class Heartbeats:
     A hidden page gets its frames at once, however late its timers are. So under a short lease, a
     client with `PROMPT_CAP` is *prompted* for a heartbeat that is overdue.
 
+    A client with `DORMANT_CAP` is prompted under any lease, and its socket is pinged too:
+
+    * It is *dormant* from the socket's answer, as behind a dialog, or from a ping that says so, as
+      in a phone's background. Both renew the lease, so a socket that dies is noticed as usual.
+    * Only an ordinary ping that asks for a `pong` ends that. Other frames do not, since a dormant
+      client may still renew its token.
+    * It shows as `away` once it has had the time to answer a prompt. The socket of a page that is
+      merely hidden answers a moment before the page does, and that must not show.
+    * After `DORMANT_MS_MAX`, its connection is closed like a silent one.
+
     How leases are stored and batched is free to change. A heartbeat must only move a deadline
-    further away, because `GatewayMachine.handle` does not look for new deadlines after one.
+    further away, because `GatewayMachine.handle` does not look for new deadlines after one. The
+    beginning and the end of dormancy are the exception: they wait for the next beat's tick.
     """
 
-    def __init__(self, context: Context, timer: Timer) -> None:
+    def __init__(
+        self, context: GatewayState, timer: Timer, connections: Mapping[ConnectionId, Connection]
+    ) -> None:
         self._context = context
+        self._connections = connections
         self._lease_ms = context.knobs.client_lease_ms
         self.leases: LeaseTable[ConnectionId] = LeaseTable(timer)
-        #: When to look whether each client needs a prompt. Heartbeats do not touch this table, and
-        #: a closed connection leaves it at the next look.
+        #: When to look whether each client needs a prompt.
         self._prompts: LeaseTable[ConnectionId] = LeaseTable(timer)
+        #: When each dormant client is to show as `away`, and after that, when its time is over.
+        self._dormant: LeaseTable[ConnectionId] = LeaseTable(timer)
         #: The time that a client has to answer a prompt. A punctual heartbeat comes well before.
         self._answer_ms = (self._lease_ms - context.knobs.heartbeat_ms) * 2 // 3
         #: Heartbeats received so far, for metrics.
@@ -235,22 +264,77 @@ class Heartbeats:
         expiry = self.leases.expiry_of(connection.id) or self._context.now.instant
         return Instant(expiry - (connection.lease_ms or 0))
 
-    def begin_prompts(self, connection_id: ConnectionId) -> None:
-        """Prompt this client from now on, unless its lease outlasts a throttled timer."""
-        if self._lease_ms < _THROTTLED_MS:
-            self._prompts.renew(connection_id, self._context.now.instant)
+    def forget(self, connection_id: ConnectionId) -> None:
+        """Release all deadlines of a connection."""
+        for table in (self.leases, self._prompts, self._dormant):
+            table.release(connection_id)
+
+    def begin_prompts(self, connection: Connection) -> None:
+        """Prompt this client from now on, unless it is only throttled under a long lease."""
+        if connection.may_be_dormant or self._lease_ms < _THROTTLED_MS:
+            self._plan_prompt(connection, self.last_frame_at(connection))
+
+    def _plan_prompt(self, connection: Connection, heard_at: Instant) -> None:
+        """Look at a client again when its next heartbeat is overdue."""
+        wait_ms = self._lease_ms - self._answer_ms
+        if connection.dormant_since is not None:
+            wait_ms = min(wait_ms, _DORMANT_PROMPT_MS)
+        self._prompts.renew(connection.id, Instant(heard_at + wait_ms))
 
     def send_prompts(self) -> None:
-        """Prompt up to `DUE_AT_ONCE` clients whose heartbeat is overdue."""
+        """Prompt up to `DUE_AT_ONCE` clients that are dormant, or whose heartbeat is overdue."""
         now = self._context.now
         for connection_id in self._prompts.take_expired(now.instant, at_most=DUE_AT_ONCE):
             expiry = self.leases.expiry_of(connection_id)
             if expiry is None:
                 continue
-            if expiry - self._answer_ms <= now.instant:
-                self._context.send(connection_id, Pong(t=None, server_ms=now.wall, prompt=True))
-                expiry = Instant(now.instant + self._lease_ms)  # The least after an answer.
-            self._prompts.renew(connection_id, Instant(expiry - self._answer_ms))
+            connection, overdue_at = self._connections[connection_id], expiry - self._answer_ms
+            if overdue_at > now.instant and connection.dormant_since is None:
+                self._prompts.renew(connection_id, Instant(overdue_at))
+                continue
+            if connection.may_be_dormant:
+                # Before the prompt, so that the program's answer is the later one.
+                self._context.effects.append(PingSocket(connection_id))
+            self._context.send(connection_id, Pong(t=None, server_ms=now.wall, prompt=True))
+            self._plan_prompt(connection, now.instant)
+
+    def review_dormant(self, due_by: Instant) -> list[ConnectionId]:
+        """Show the clients that stay dormant as `away`, and return those whose time is over."""
+        over: list[ConnectionId] = []
+        for connection_id in self._dormant.take_expired(due_by, at_most=DUE_AT_ONCE):
+            connection = self._connections[connection_id]
+            ends_at = Instant((connection.dormant_since or 0) + DORMANT_MS_MAX)
+            if ends_at <= due_by:
+                over.append(connection_id)
+            else:
+                self._dormant.renew(connection_id, ends_at)
+                self._show_dormancy(connection)
+        return over
+
+    def _show_dormancy(self, connection: Connection) -> None:
+        session = connection.session and self._context.sessions.get(connection.session)
+        if session is not None and session.connection == connection.id:
+            is_dormant = connection.dormant_since is not None
+            self._context.registry.set_dormant(session, is_dormant=is_dormant)
+
+    def _note_dormancy(self, connection: Connection, *, is_dormant: bool) -> None:
+        """Note an answer of a client that may be dormant."""
+        if is_dormant and connection.dormant_since is None:
+            connection.dormant_since = self._context.now.instant
+            self._dormant.renew(connection.id, self._context.after(self._answer_ms))
+        elif not is_dormant and connection.dormant_since is not None:
+            connection.dormant_since = None
+            self._dormant.release(connection.id)
+            self._show_dormancy(connection)
+        # Otherwise the look at each punctual client would cause a tick.
+        self._plan_prompt(connection, self.last_frame_at(connection))
+
+    def on_socket_answer(self, connection_id: ConnectionId) -> None:
+        """Renew the lease of a client that may be dormant."""
+        connection = self._connections.get(connection_id)
+        if connection is not None and connection.may_be_dormant:
+            self.renew(connection)
+            self._note_dormancy(connection, is_dormant=True)
 
     def on_batch(self, connections: list[ConnectionId]) -> None:
         """Renew leases for heartbeats that need no answer.
@@ -268,4 +352,6 @@ class Heartbeats:
             return
         self.count += 1
         if not ping.quiet:
+            if connection.may_be_dormant:
+                self._note_dormancy(connection, is_dormant=ping.dormant)
             self._context.send(connection.id, Pong(t=ping.t, server_ms=self._context.now.wall))

@@ -48,7 +48,8 @@ class Connections:
     def __init__(self, gateway: GatewayState) -> None:
         self._gateway = gateway
         self.timer = Timer(expires=True)
-        self.heartbeats = Heartbeats(gateway, self.timer)
+        self.by_id: dict[ConnectionId, Connection] = {}
+        self.heartbeats = Heartbeats(gateway, self.timer, self.by_id)
         self.watchers = Watchers(gateway)
         self.slow_readers = SlowReaderPolicy()
         self.lists = FriendLists(gateway)
@@ -62,7 +63,6 @@ class Connections:
         self._closed: deque[tuple[ConnectionId, str]] = deque()
         #: The sum of the connections' subscriptions.
         self.subscriptions = 0
-        self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
         self.tokens: LeaseTable[ConnectionId] = LeaseTable(self.timer)
 
@@ -109,7 +109,7 @@ class Connections:
         session = None if connection is None else self.session_of(connection)
         if connection is not None and session is not None:
             session.last_frame_at = self.heartbeats.last_frame_at(connection)
-        self.heartbeats.leases.release(connection_id)
+        self.heartbeats.forget(connection_id)
         self.tokens.release(connection_id)
         gateway.pending_acks.forget(connection_id)
         self.slow_readers.forget(connection_id)
@@ -195,6 +195,8 @@ class Connections:
         now = self._gateway.after(-since_ms)
         for connection_id in self.heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")
+        for connection_id in self.heartbeats.review_dormant(now):
+            self.close(connection_id, CloseCode.IDLE, "dormant for too long")
         for connection_id in self.tokens.take_expired(now, at_most=DUE_AT_ONCE):
             error = "the token has expired: connect with a new one"
             self._gateway.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, error)

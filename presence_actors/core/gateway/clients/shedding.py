@@ -3,6 +3,9 @@
 Those are clients of our own protocol. A guest stays: whether it returns, and states its presence
 again, is up to its app and to whether its page is hidden. So does an event stream, whose reader may
 not reconnect, or may have a stale token in its URL.
+
+A client that may be dormant moves only at the moment of a heartbeat. At any later one, its page may
+have opened a dialog, and could not dial.
 """
 
 from __future__ import annotations
@@ -38,13 +41,15 @@ class Shedding:
         self.timer = Timer()
         self._order = ShedRequested(0, 0)
         self._began = gateway.now.instant
-        self._sent = 0
+        #: How many clients have been sent away, and how many may have been by now.
+        self._sent = self._due = 0
         #: Oldest first, so that a client who has just moved is the last to move again.
         self._candidates: deque[ConnectionId] = deque()
 
     def on_shed(self, order: ShedRequested) -> None:
         """Replace the order."""
-        self._order, self._began, self._sent = order, self._gateway.now.instant, 0
+        self._order, self._began = order, self._gateway.now.instant
+        self._sent = self._due = 0
         self._candidates = deque(self._connections.by_id)
         self.timer.wake()
 
@@ -56,9 +61,9 @@ class Shedding:
         if is_closed or gateway.upstreams.health.has_silence or elapsed_ms >= spread_ms:
             self._candidates.clear()
         due = min(order.clients, -(-order.clients * (elapsed_ms + _STEP_MS) // spread_ms))
-        due = min(due, self._sent + DUE_AT_ONCE)
+        self._due = min(due, self._sent + DUE_AT_ONCE)
         for _ in range(min(len(self._candidates), _LOOKS_MAX)):
-            if self._sent >= due:
+            if self._sent >= self._due:
                 break
             connection = connections.by_id.get(self._candidates.popleft())
             if connection is None or connection.hello_at is None:
@@ -72,6 +77,12 @@ class Shedding:
         else:
             self._candidates.clear()
 
+    def note_ping(self, connection: Connection) -> None:
+        """Send away a client that may be dormant, if the step has not found enough others."""
+        is_wanted = self._candidates and self._sent < self._due
+        if is_wanted and connection.may_be_dormant and self._can_resume(connection):
+            self._send_away(connection.id)
+
     def _can_resume(self, connection: Connection) -> bool:
         """Return whether the client is there, will read the `goaway` at once, and has a token.
 
@@ -80,11 +91,13 @@ class Shedding:
         gateway, connections, knobs = self._gateway, self._connections, self._gateway.knobs
         session = connections.session_of(connection)
         silent_ms = gateway.now.instant - connections.heartbeats.last_frame_at(connection)
+        silent_ms_max = 0 if connection.may_be_dormant else knobs.heartbeat_ms // 3
         expiry = connections.tokens.expiry_of(connection.id)
         return (
             session is not None
             and session.announcement is Announcement.SURE
-            and silent_ms <= knobs.heartbeat_ms // 3
+            and silent_ms <= silent_ms_max
+            and connection.dormant_since is None
             and not connections.slow_readers.is_paused(connection.id)
             and (expiry is None or expiry > gateway.after(knobs.grace_connection_ms))
         )

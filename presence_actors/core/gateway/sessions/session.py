@@ -241,6 +241,7 @@ class Session:
         "forgotten_at",
         "idle",
         "intent",
+        "is_dormant",
         "key",
         "last_frame_at",
         "leaving",
@@ -308,6 +309,8 @@ class Session:
         self.ended: Mapping[Topic, int] = NO_TOPICS
         #: Whether the device has been unused for `auto_away_ms`.
         self.idle = False
+        #: Whether the client has been dormant for long enough to show it; see `Heartbeats`.
+        self.is_dormant = False
         #: The status that the user chose for all devices.
         self.intent = IntentStatus.NONE
         #: The intent in the client's hello and when it was made, until the user's topic has loaded.
@@ -430,8 +433,8 @@ class Session:
 
     @property
     def effective_status(self) -> EntryStatus:
-        """The device's status, with `away` in place of `online` while it is idle."""
-        idle = self.idle and self.status == EntryStatus.ONLINE
+        """The device's status, with `away` in place of `online` while it is idle or dormant."""
+        idle = (self.idle or self.is_dormant) and self.status == EntryStatus.ONLINE
         return EntryStatus.AWAY if idle else self.status
 
     def row(self, topic: Topic, holder: NodeId) -> Row:

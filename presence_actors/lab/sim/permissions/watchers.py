@@ -23,6 +23,7 @@ from presence_actors.core.effects import (
     LimitReached,
     Mark,
     PassOn,
+    PingSocket,
     Send,
     TopicAnswer,
     WorkerEffect,
@@ -111,7 +112,7 @@ class TappedWorld(World):
         super()._carry_out_for_worker(process, effect)
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
-        if isinstance(effect, Send | LimitReached):
+        if isinstance(effect, Send | PingSocket | LimitReached):
             super()._carry_out(process, effect)
         elif isinstance(effect, Deliver | PassOn):
             for connection in list(effect.connections):
