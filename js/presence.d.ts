@@ -296,6 +296,12 @@ export interface Options {
    * The user's status always keeps the whole grace period. A slower reload is a leave and a join.
    */
   roomLingerMs?: number
+  /**
+   * Whether the device keeps its session and rooms, as `away` and for up to 5 minutes, while its
+   * socket answers but its timers stand still: behind a dialog, or in Android's background.
+   * Default: true. With false, it times out like a silent device.
+   */
+  allowDormant?: boolean
   /** Whether input in the page is activity, and 60 s of being hidden is `away`. Default: false. */
   activity?: boolean
   /** React Native's `AppState`. With it, the device is `away` while the app is in the background. */

@@ -19,7 +19,7 @@ import { followPage } from "./lib/page.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts } from "./lib/requests.js"
 import { Room } from "./lib/room.js"
-import { now } from "./lib/time.js"
+import { Timers, now } from "./lib/time.js"
 import { isSame, metaAfter } from "./lib/values.js"
 import { Warnings } from "./lib/warnings.js"
 import { Watch } from "./lib/watch.js"
@@ -57,7 +57,9 @@ class Client extends Emitter {
   #warnings = new Warnings()
   /** The room of the last answer to a `set`, if that was a refusal. */
   #refusedJoin
+  _timers = new Timers()
   #requests = new Requests({
+    timers: this._timers,
     isOpen: () => this._connection.isOpen,
     write: (text, { type, topic }) => {
       // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
@@ -68,6 +70,7 @@ class Client extends Emitter {
     onAnswer: (flight, answer) => this.#answered(flight, answer),
   })
   _permits = new Permits({
+    timers: this._timers,
     random: () => this.#options.random(),
     serverMs: () => this._now,
     show: (permit) => this.#requests.ask({ type: "permit", permit }),
@@ -93,7 +96,9 @@ class Client extends Emitter {
       ...options,
     }
     const connection = (this._connection = new Connection(urls, this.#options, {
+      timers: this._timers,
       mayDial: () => !this.#device.hasLeft,
+      isHidden: () => this.#device.isHidden,
       hello: () => this.#hello(),
       dropInvalid: (refusal) => this.#dropHiding(refusal),
       send: (frame) => this.#requests.send(frame),
@@ -117,6 +122,7 @@ class Client extends Emitter {
       throw new TypeError("roomLingerMs must be 0 or more whole ms")
     }
     this.#device = new Device(this.#options, {
+      timers: this._timers,
       request: (status) => this._request({ type: "set", status }),
       onRefused: (error) => this._refuse(error),
       noteUse: (report) => this.#noteUse(report),
@@ -435,12 +441,12 @@ class Client extends Emitter {
   // What the connection asks and tells.
 
   #hello() {
-    const { device, status } = this.#options
+    const { device, status, allowDormant = true } = this.#options
     return {
       device,
       status,
       idle_ms: now() - this.#usedAt,
-      caps: ["doubt", "statuses", "confirmed", "own", "prompt"],
+      caps: ["doubt", "statuses", "confirmed", "own", "prompt", ...(allowDormant ? ["dormant"] : [])],
       intent: this.#intentForHello(),
       activities: this.activities._forHello(),
     }

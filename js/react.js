@@ -20,7 +20,7 @@ import { relay } from "./lib/emitter.js"
 import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
 import { SteadyMeta, sortedText } from "./lib/metas.js"
 import { roomTopic, userOf, wrongName } from "./lib/names.js"
-import { now, resendMs } from "./lib/time.js"
+import { Timers, now, resendMs } from "./lib/time.js"
 import { connect } from "./presence.js"
 
 /** How long an unmounted holder still counts, so that a remount sends nothing. */
@@ -182,7 +182,7 @@ class SharedRoom {
     } catch (refusal) {
       this.#update({ error: refusal })
       this.#hub.client?._warn(refusal)
-      if (isTemporary(refusal)) setTimeout(this.retry, resendMs(refusal.retryAfterMs))
+      if (isTemporary(refusal)) this.#hub.setTimer(this.retry, resendMs(refusal.retryAfterMs))
     }
   }
 
@@ -384,10 +384,15 @@ class Hub {
     }
   }
 
+  /** Use the client's timers, which a frame can run. */
+  setTimer(run, ms) {
+    return (this.client?._timers ?? new Timers()).set(run, ms)
+  }
+
   #releaseLater() {
     const leaving = new Set()
     queueMicrotask(() => (this.#leaving = undefined))
-    setTimeout(() => leaving.forEach((holder) => this.#release(holder)), LINGER_MS)
+    this.setTimer(() => leaving.forEach((holder) => this.#release(holder)), LINGER_MS)
     return leaving
   }
 
@@ -400,7 +405,7 @@ class Hub {
     }
     if (this.#holders.size) return
     this.client?.close()
-    clearTimeout(this.#space?.timer)
+    this.#space?.timer.clear()
     this.client = this.error = this.#space = undefined
   }
 
@@ -483,13 +488,13 @@ class Hub {
   noteSpace(ms = LINGER_MS) {
     const at = now() + ms
     if (this.#space?.at <= at) return
-    clearTimeout(this.#space?.timer)
+    this.#space?.timer.clear()
     const useSpace = () => {
       this.#space = undefined
       for (const room of this.rooms.values()) if (isOfLimit(room.error)) room.retry()
       this.watch?.useSpace()
     }
-    this.#space = { at, timer: setTimeout(useSpace, ms) }
+    this.#space = { at, timer: this.setTimer(useSpace, ms) }
   }
 
   notify(topic) {

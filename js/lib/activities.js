@@ -16,7 +16,7 @@ export class Activities {
   #pending = new Map()
   /** @type {"ready" | "asking" | "limited"} */
   #state = "ready"
-  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  /** @type {import("./time.js").Timer} */
   #timer
   /** @type {PresenceError | undefined} */
   #ended
@@ -88,7 +88,7 @@ export class Activities {
       if (isTemporary(answer)) {
         if (change.data && [...this.#pending.keys()].some((one) => this.#isCleared(one))) continue
         this.#state = "limited"
-        this.#timer = setTimeout(() => this._send(), resendMs(answer.retry_after_ms))
+        this.#timer = this.#requests.timers.set(() => this._send(), resendMs(answer.retry_after_ms))
         return
       }
       if (change.data === null) this.#accepted.delete(name)
@@ -104,7 +104,7 @@ export class Activities {
   }
 
   _stop() {
-    clearTimeout(this.#timer)
+    this.#timer?.clear()
   }
 
   /** @param {PresenceError} error */

@@ -7,12 +7,15 @@
 // The phases are those of the Python client. From each, the page or app can move to `suspended`,
 // in which nothing is sent. The socket of an unresponsive gateway stays open as the *fallback*
 // while another gateway is tried. If a frame arrives on it first, the session continues there.
+//
+// A timer that was missed says that the program stood still, and nothing about the gateway, whose
+// frames may be waiting. So a standing connection then asks anew, and gives up nothing.
 
 import { LATE, OTHER_USER, Tokens } from "./credentials.js"
 import { isInvalid } from "./errors.js"
 import { Gateways, JITTER_MS } from "./gateways.js"
 import { textOf } from "./requests.js"
-import { now } from "./time.js"
+import { isMissed, now } from "./time.js"
 
 /** @typedef {"waiting" | "connecting" | "greeting" | "standing" | "suspended" | "ended"} Phase */
 /** @typedef {import("./errors.js").Refusal} Refusal */
@@ -22,7 +25,9 @@ import { now } from "./time.js"
 /**
  * What a connection needs from the session's state, and tells it.
  * @typedef {object} Owner
+ * @property {import("./time.js").Timers} timers
  * @property {() => boolean} mayDial
+ * @property {() => boolean} isHidden
  * @property {() => object} hello Returns the fields that restate the device.
  * @property {(refusal: Refusal) => boolean} dropInvalid Drops what may have made the hello invalid, if anything.
  * @property {(frame: object) => void} send Sends a frame in order with the requests.
@@ -45,6 +50,8 @@ const ANSWER_MS = 5_000
 const PROBE_MS = 1_000
 /** The grace period that a page assumes if it is left before its first welcome. */
 const GRACE_MS = 15_000
+/** A timer that shows whether timers run. React Native runs one of 0 ms even if they do not. */
+const TRIAL_MS = 100
 const OF_A_TOKEN = ["unauthorized", "token_expired", "unavailable", "rate_limited"]
 const TOO_BIG = 1009
 const DRAINED = 1012
@@ -52,6 +59,7 @@ const BAD = 4400
 const UNAUTHORIZED = 4401
 const KICKED = 4403
 const REPLACED = 4409
+const IDLE = 4508
 const NO_TOKEN = "no token"
 const OPEN = 1
 
@@ -103,6 +111,10 @@ export class Connection {
   #answeredAt = 0
   /** @type {number | undefined} The `t` of the ping that a wake-up has sent, until its answer. */
   #probe
+  /** Whether the timers of an app stand still, while frames reach it. */
+  #isDormant = false
+  /** Whether a missed timer has caused a ping since the last answer. A page may miss every timer. */
+  #hasAskedAnew = false
   /** When the attempt last made a step. */
   #steppedAt = 0
   /** The end of the pause that a gateway has asked for. No wake-up shortens it. */
@@ -129,6 +141,7 @@ export class Connection {
     this.#WebSocket = WebSocket
     this.tokens = new Tokens(token, {
       random,
+      timers: owner.timers,
       show: (next) => owner.send({ type: "hello", token: next }),
       logOut: (message) => this.leave(UNAUTHORIZED, message),
     })
@@ -192,7 +205,7 @@ export class Connection {
     if (this.phase === "standing") this.#lingersUntil = Date.now() + this.#graceMs
     this.#suspend({ linger_ms: this.#session && this.#graceMs }, "the app is in the background")
     this.tokens.stop()
-    clearTimeout(this.#staleTimer)
+    this.#staleTimer?.clear()
     if (this.welcome) this.#owner.publishStale()
   }
 
@@ -208,16 +221,50 @@ export class Connection {
 
   /** Only the answer to this ping counts: other frames may have waited in a socket that is dead by now. */
   #sendProbe() {
-    if (this.#probe !== undefined) return
-    this.#owner.send({ type: "ping", t: (this.#probe = now()) })
-    this.#setTimer(PROBE_MS, () => {
+    // The probe after a missed timer has more time than an app that is opened can wait.
+    if (this.#probe !== undefined && !this.#hasAskedAnew) return
+    this.#hasAskedAnew = false
+    this.#awaitProbe(PROBE_MS)
+    // A page whose heartbeats went on was only behind another tab, and its lists must not blink.
+    if (this.#hasSlept || !globalThis.document) this.#owner.publishStale()
+  }
+
+  /** @param {number} ms */
+  #awaitProbe(ms) {
+    this.#ping((this.#probe = now()))
+    this.#setTimer(ms, () => {
       this.#dialSoonest()
       this.#reportSilence(0)
     })
     this.#markStale()
-    // A page whose heartbeats went on was only behind another tab, and its lists must not blink.
-    const hasSlept = Date.now() - this.#answeredAt > this.welcome.heartbeat_ms + 2 * this.#answerMs
-    if (hasSlept || !globalThis.document) this.#owner.publishStale()
+  }
+
+  get #hasSlept() {
+    return Date.now() - this.#answeredAt > this.welcome.heartbeat_ms + 2 * this.#answerMs
+  }
+
+  /**
+   * Ask the gateway anew if the program has stood still, as behind a dialog. Return whether it did so.
+   * @param {boolean} byFrame
+   */
+  #askAnewIfMissed(byFrame) {
+    if (this.phase !== "standing" || this.#hasAskedAnew || !isMissed(this.#timer)) return false
+    if (byFrame) this.#noteStillTimers()
+    this.#hasAskedAnew = true
+    if (this.#hasSlept || this.#probe !== undefined) this.#awaitProbe(this.#answerMs)
+    else this.#sendHeartbeat()
+    if (this.#hasSlept) this.#owner.publishStale()
+    return true
+  }
+
+  /** An app is dormant until a timer runs by itself. A page is not: any hidden one has late timers. */
+  #noteStillTimers() {
+    if (this.#isDormant || globalThis.document) return
+    this.#isDormant = true
+    setTimeout(() => {
+      this.#isDormant = false
+      if (this.phase === "standing") this.#ping()
+    }, TRIAL_MS)
   }
 
   #replaceAttempt() {
@@ -247,7 +294,7 @@ export class Connection {
     this.#dropAttempt()
     if (this.#socket) this.#lost(this.#socket, reason)
     this.#gateways.url = url
-    clearTimeout(this.#timer)
+    this.#timer?.clear()
     if (this.phase !== "ended") this.phase = "suspended"
   }
 
@@ -265,8 +312,8 @@ export class Connection {
    * @param {() => void} run
    */
   #setTimer(ms, run) {
-    clearTimeout(this.#timer)
-    this.#timer = setTimeout(run, Math.max(0, ms))
+    this.#timer?.clear()
+    this.#timer = this.#owner.timers.set(() => this.#askAnewIfMissed(false) || run(), Math.max(0, ms))
   }
 
   dial() {
@@ -321,7 +368,7 @@ export class Connection {
   /** @param {Socket} socket */
   async #greet(socket) {
     // The time that the application's backend takes does not count against the gateway.
-    clearTimeout(this.#timer)
+    this.#timer?.clear()
     try {
       const token = await this.tokens.forHello()
       if (socket !== this.#attempt) return
@@ -421,15 +468,23 @@ export class Connection {
     this.#ping()
     if (wasStanding) {
       // Delay the events for stale state, so that users do not see a short interruption.
-      clearTimeout(this.#staleTimer)
-      this.#staleTimer = setTimeout(this.#owner.publishStale, this.#answerMs)
+      this.#staleTimer?.clear()
+      this.#staleTimer = this.#owner.timers.set(this.#owner.publishStale, this.#answerMs)
     } else if (reaction !== "ask" && !reason.startsWith(NO_TOKEN)) {
       // Once the client has been connected, the loss itself was reported.
       if (this.welcome) return
       if (!socket._hasOpened || !message) message = noConnection(socket._gateway, socket._error ?? message)
     }
     if (!wasStanding || reaction === "ask") this.#owner.warn({ code: reaction === "ask" ? code : "unavailable", message })
-    this.#owner.onLink({ state: "lost", reason: message, retryMs: wait })
+    const dialsNow = wasStanding && reaction === "retry" && code !== IDLE && !hint.retry_after_ms && this.#cannotWait
+    this.#owner.onLink({ state: "lost", reason: message, retryMs: dialsNow ? 0 : wait })
+    if (dialsNow && this.phase === "waiting") this.dial()
+  }
+
+  /** Whether no timer may end the wait after a loss. A connection that was short gets no such haste. */
+  get #cannotWait() {
+    const isInBackground = !globalThis.document && this.#owner.isHidden() && now() >= this.#pausedUntil
+    return (this.#isDormant || isInBackground) && now() - this.#welcomedAt > ANSWER_MS
   }
 
   /** Report stale state, and try another gateway unless this one responds first. */
@@ -508,8 +563,8 @@ export class Connection {
   #end(code, message) {
     if (this.phase === "ended") return
     this.phase = "ended"
-    clearTimeout(this.#timer)
-    clearTimeout(this.#staleTimer)
+    this.#timer?.clear()
+    this.#staleTimer?.clear()
     this.tokens.stop()
     this.#dropAttempt()
     this.#socket?.close()
@@ -522,7 +577,7 @@ export class Connection {
   #stand() {
     this.phase = "standing"
     this.#probe = undefined
-    this.#answeredAt = Date.now()
+    this.#noteAnswer()
     this.#pausedUntil = 0
     this.#gateways.startOver()
     this.tokens.noteConnected()
@@ -533,17 +588,25 @@ export class Connection {
     return Math.min(ANSWER_MS, this.welcome.lease_ms / 4)
   }
 
-  #ping() {
-    this.#owner.send({ type: "ping" })
+  #noteAnswer() {
+    this.#answeredAt = Date.now()
+    this.#hasAskedAnew = false
+  }
+
+  /** @param {number} [t] */
+  #ping(t) {
+    this.#owner.send({ type: "ping", t, dormant: this.#isDormant || undefined })
   }
 
   /** Ping periodically, regardless of other traffic, because an open connection may be dead. */
   #beat() {
-    this.#setTimer(this.welcome.heartbeat_ms * (0.8 + 0.2 * this.#random()), () => {
-      const asked = now()
-      this.#ping()
-      this.#setTimer(this.#answerMs, () => (this.#receivedAt < asked ? this.#onUnresponsive() : this.#beat()))
-    })
+    this.#setTimer(this.welcome.heartbeat_ms * (0.8 + 0.2 * this.#random()), () => this.#sendHeartbeat())
+  }
+
+  #sendHeartbeat() {
+    const asked = now()
+    this.#ping()
+    this.#setTimer(this.#answerMs, () => (this.#receivedAt < asked ? this.#onUnresponsive() : this.#beat()))
   }
 
   /**
@@ -552,6 +615,7 @@ export class Connection {
    */
   #receive(frame, socket) {
     if (socket === this.#socket) {
+      this.#askAnewIfMissed(true) // Before the frame, which may be old.
       this.#receivedAt = now()
       if (this.phase !== "standing") this.#recover(socket)
     }
@@ -563,14 +627,17 @@ export class Connection {
       this.#closeHint = { jitter_ms: 0, ...frame }
       this.#gateways.add(frame.gateways)
     } else if (this.#owner.onFrame(frame)) this.#lost(socket, "part missing")
+    this.#owner.timers.runMissed()
   }
 
   /** @param {{ t?: number, prompt?: boolean }} pong */
   #onPong({ t, prompt }) {
-    if (prompt) this.#ping()
-    else this.#answeredAt = Date.now()
     const probe = this.#probe
     if (probe !== undefined && t !== probe) return
+    if (prompt) {
+      this.#noteStillTimers()
+      this.#ping()
+    } else this.#noteAnswer()
     this.#probe = undefined
     // Background pages run chained timers only once a minute, which is too late for a lease.
     // If this timer is late too, the gateway prompts for the ping: frames are not throttled.

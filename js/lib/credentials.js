@@ -9,7 +9,8 @@ import { RETRY_MS_MAX, now, resendMs } from "./time.js"
 /** @typedef {import("../presence.js").Credential} Credential */
 /** @typedef {import("../presence.js").PermitOption} PermitOption */
 /** @typedef {string | (() => Credential | Promise<Credential>)} Source */
-/** @typedef {ReturnType<typeof setTimeout> | undefined} Timer */
+/** @typedef {import("./time.js").Timer} Timer */
+/** @typedef {import("./time.js").Timers} Timers */
 /** @typedef {Promise<string | null | undefined>} Fetching */
 
 /** The minimum wait before asking again. A revocation also covers the rest of its second. */
@@ -70,20 +71,22 @@ const fetchText = async (source) => {
  * Settle like a fetch, or resolve with `LATE` after so many milliseconds.
  * @param {number} ms
  * @param {Fetching} fetching
+ * @param {Timers} timers
  * @returns {Promise<Awaited<Fetching> | typeof LATE>}
  */
-const within = (ms, fetching) =>
+const within = (ms, fetching, timers) =>
   new Promise((resolve, reject) => {
-    const timer = setTimeout(() => resolve(LATE), ms)
-    fetching.then(resolve, reject).then(() => clearTimeout(timer))
+    const timer = timers.set(() => resolve(LATE), ms)
+    fetching.then(resolve, reject).then(timer.clear)
   })
 
 /**
  * Fail a fetch that takes too long, or brings no text.
  * @param {Fetching} fetching
+ * @param {Timers} timers
  */
-const inTime = async (fetching) => {
-  const text = await within(FETCH_MS, fetching)
+const inTime = async (fetching, timers) => {
+  const text = await within(FETCH_MS, fetching, timers)
   if (text === LATE) throw new Error("timed out")
   if (!text) throw new Error("the function returned no string")
   return text
@@ -143,6 +146,7 @@ export class Tokens {
   /**
    * @param {Source} source
    * @param {object} client
+   * @param {Timers} client.timers
    * @param {() => number} client.random
    * @param {(token: unknown) => void} client.show Sends a token on the open connection, if any.
    * @param {(message: string) => void} client.logOut
@@ -165,7 +169,7 @@ export class Tokens {
   async forHello() {
     this.#greeted = this.#source
     if (typeof this.#source !== "function") return this.#source
-    const token = await within(PATIENCE_MS, this.#fetchNext()).catch((error) => {
+    const token = await within(PATIENCE_MS, this.#fetchNext(), this.#client.timers).catch((error) => {
       if (!this.#last || error instanceof Denied) throw error
       return this.#last
     })
@@ -183,7 +187,7 @@ export class Tokens {
 
   /** Wait until a late token has come. `forHello` then returns it. */
   async awaitLate() {
-    await inTime(this.#fetchNext())
+    await inTime(this.#fetchNext(), this.#client.timers)
   }
 
   /** Return the fetch that is under way or unused, or begin one. */
@@ -227,7 +231,7 @@ export class Tokens {
   async refresh() {
     if (typeof this.#source !== "function") return
     const call = deferred()
-    await this.#showLatest(inTime(this.#fetch()), call).catch((error) => {
+    await this.#showLatest(inTime(this.#fetch(), this.#client.timers), call).catch((error) => {
       throw new PresenceError({ code: "unavailable", message: `no token: ${error?.message}` })
     })
     await call.promise
@@ -272,7 +276,7 @@ export class Tokens {
     this.stop()
     if (typeof this.#source !== "function" || ms < LIFETIME_MS_MIN) return
     const wait = renewalMs(ms, this.#client.random)
-    this.#timer = setTimeout(() => {
+    this.#timer = this.#client.timers.set(() => {
       this.renewWithin(ms - wait)
       this.renew()
     }, wait)
@@ -287,11 +291,11 @@ export class Tokens {
     this.#waiting.shift()?.reject(new PresenceError(refusal))
     if (typeof this.#source === "function" || !this.#isReplaced || !isTemporary(refusal)) return
     this.stop()
-    this.#timer = setTimeout(() => this.renew(), resendMs(refusal.retry_after_ms))
+    this.#timer = this.#client.timers.set(() => this.renew(), resendMs(refusal.retry_after_ms))
   }
 
   stop() {
-    clearTimeout(this.#timer)
+    this.#timer?.clear()
   }
 
   async #fetch() {
@@ -343,8 +347,9 @@ class Permit {
     return this.failures > 0 || this.attempts > 0 || this.againAt < Infinity
   }
 
-  async fetch() {
-    return typeof this.source === "function" ? inTime(fetchText(this.source)) : this.source
+  /** @param {Timers} timers */
+  async fetch(timers) {
+    return typeof this.source === "function" ? inTime(fetchText(this.source), timers) : this.source
   }
 }
 
@@ -376,6 +381,7 @@ export class Permits {
 
   /**
    * @param {object} client
+   * @param {Timers} client.timers
    * @param {() => number} client.random
    * @param {() => number} client.serverMs
    * @param {(text: string) => Promise<void>} client.show Settles with the gateway's answer.
@@ -452,7 +458,7 @@ export class Permits {
 
   disconnect() {
     this.#connection = undefined
-    clearTimeout(this.#timer)
+    this.#timer?.clear()
   }
 
   /** End the backoff of the functions that have failed, perhaps for lack of a network. */
@@ -548,7 +554,7 @@ export class Permits {
     let text = last
     permit.attempts += 1
     try {
-      text ??= await permit.fetch()
+      text ??= await permit.fetch(this.#client.timers)
       if (connection !== this.#connection) return
       // A later fetch covers as much, and this one could bring an older profile back.
       if (covered >= permit.covered) await this.#client.show(text)
@@ -607,8 +613,8 @@ export class Permits {
 
   /** @param {number} ms */
   #advanceIn(ms) {
-    clearTimeout(this.#timer)
-    if (ms < Infinity && this.#connection) this.#timer = setTimeout(() => this.#advance(), ms)
+    this.#timer?.clear()
+    if (ms < Infinity && this.#connection) this.#timer = this.#client.timers.set(() => this.#advance(), ms)
   }
 
   /** Drop the permits that no room or user needs. */

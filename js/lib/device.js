@@ -31,6 +31,7 @@ export class Device {
   /**
    * @param {import("../presence.js").Options} options
    * @param {object} client
+   * @param {import("./time.js").Timers} client.timers
    * @param {(status: DeviceStatus) => Promise<void>} client.request
    * @param {(error: Error) => void} client.onRefused
    * @param {(report: () => void) => void} client.noteUse
@@ -56,6 +57,10 @@ export class Device {
     }
   }
 
+  get isHidden() {
+    return this.#isHidden
+  }
+
   /** Whether the client must stay without a connection. */
   get hasLeft() {
     return this.#leaves && this.#isHidden
@@ -73,17 +78,17 @@ export class Device {
   }
 
   wake = () => {
-    clearTimeout(this.#wakeTimer)
+    this.#wakeTimer?.clear()
     const wait = this.#restedAt - (WAKES_AT_ONCE - 1) * WAKE_MS - now()
-    if (wait > 0) return void (this.#wakeTimer = setTimeout(this.wake, wait))
+    if (wait > 0) return void (this.#wakeTimer = this.#client.timers.set(this.wake, wait))
     this.#restedAt = Math.max(this.#restedAt, now()) + WAKE_MS
     if (this.#isReturning) this.#setHidden(false)
     if (!this.hasLeft) this.#client.wake()
   }
 
   close() {
-    clearTimeout(this.#hiddenTimer)
-    clearTimeout(this.#wakeTimer)
+    this.#hiddenTimer?.clear()
+    this.#wakeTimer?.clear()
     for (const stop of this.#stops) stop()
   }
 
@@ -103,10 +108,10 @@ export class Device {
   }
 
   #onVisibility = () => {
-    clearTimeout(this.#hiddenTimer)
+    this.#hiddenTimer?.clear()
     if (!document.hidden) this.#show()
     else if (this.#leaves) this.#hide()
-    else this.#hiddenTimer = setTimeout(() => this.#hide(), HIDDEN_MS)
+    else this.#hiddenTimer = this.#client.timers.set(() => this.#hide(), HIDDEN_MS)
   }
 
   /**
@@ -124,7 +129,7 @@ export class Device {
   }
 
   #hide() {
-    clearTimeout(this.#wakeTimer)
+    this.#wakeTimer?.clear()
     this.#setHidden(true)
   }
 

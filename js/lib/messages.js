@@ -47,11 +47,11 @@ export class Messages extends Emitter {
   }
 
   listen() {
-    clearTimeout(this.#retryTimer)
+    this.#retryTimer?.clear()
     if (!this.#stops.size) return
     this.#client._once({ type: "listen", topic: this.#topic }).catch((/** @type {any} */ error) => {
       if (isTemporary(error)) {
-        this.#retryTimer = setTimeout(() => this.listen(), resendMs(error.retryAfterMs))
+        this.#retryTimer = this.#client._timers.set(() => this.listen(), resendMs(error.retryAfterMs))
       } else if (!error.action) this.#client._refuse(error)
       // A missing permission refuses the room's `sub` too, which reports it.
     })
@@ -96,7 +96,7 @@ export class Messages extends Emitter {
   #beginPeriod(event, ms) {
     /** @type {{ timer: import("./time.js").Timer, send?: () => void }} */
     const period = {
-      timer: setTimeout(() => {
+      timer: this.#client._timers.set(() => {
         this.#periods.delete(event)
         period.send?.()
       }, ms),
@@ -107,14 +107,14 @@ export class Messages extends Emitter {
   /** @param {string} event */
   #cancelPeriod(event) {
     const period = this.#periods.get(event)
-    clearTimeout(period?.timer)
+    period?.timer?.clear()
     period?.drop?.()
     this.#periods.delete(event)
   }
 
   /** Drop what waits to be sent on this connection. */
   cancel() {
-    clearTimeout(this.#retryTimer)
+    this.#retryTimer?.clear()
     for (const event of this.#periods.keys()) this.#cancelPeriod(event)
   }
 
@@ -171,8 +171,8 @@ export class Typing extends Emitter {
    * @param {boolean} isTyping
    */
   _note(user, isTyping) {
-    clearTimeout(this.#timers.get(user))
-    if (isTyping) this.#timers.set(user, setTimeout(() => this._note(user, false), TYPIST_MS))
+    this.#timers.get(user)?.clear()
+    if (isTyping) this.#timers.set(user, this.#client._timers.set(() => this._note(user, false), TYPIST_MS))
     else this.#timers.delete(user)
     if (this.#timers.size === this.users.length) return
     this.users = [...this.#timers.keys()]

@@ -107,12 +107,14 @@ export class Requests {
 
   /**
    * @param {object} client
+   * @param {import("./time.js").Timers} client.timers
    * @param {() => boolean} client.isOpen Whether there is a connection.
    * @param {(text: string, frame: Frame) => void} client.write
    * @param {(flight: Flight, answer: Answer) => void} client.onAnswer Takes each final answer.
    */
   constructor(client) {
     this.#client = client
+    this.timers = client.timers
   }
 
   get isOpen() {
@@ -283,7 +285,7 @@ export class Requests {
     const { frame, waiting } = flight
     if (isTemporary(answer) && (!waiting.length || ["sub", "permit"].includes(frame.type))) {
       // After a reconnect the id is gone, because the frame was restated under a new one.
-      setTimeout(() => this.send({ ...frame, id }), resendMs(answer.retry_after_ms))
+      this.timers.set(() => this.send({ ...frame, id }), resendMs(answer.retry_after_ms))
     } else {
       this.#flights.delete(id)
       this.#client.onAnswer(flight, answer)

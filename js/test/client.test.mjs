@@ -20,7 +20,7 @@ test("hello names the token, and the room is joined and watched after the welcom
   assert.equal(peer.socket.protocol, "presence.v1.json")
   assert.deepEqual(await peer.open(), {
     type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
-    caps: ["doubt", "statuses", "confirmed", "own", "prompt"],
+    caps: ["doubt", "statuses", "confirmed", "own", "prompt", "dormant"],
   })
   await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)
@@ -639,7 +639,7 @@ test("a prompt is answered without any timer, and an ordinary pong is not", asyn
   await peer.tell({ type: "pong", t: null, server_ms: 1 })
   assert.deepEqual(peer.said(), [])
   await peer.tell({ type: "pong", t: null, server_ms: 1, prompt: true })
-  assert.deepEqual(peer.said(), [{ type: "ping" }])
+  assert.deepEqual(peer.said(), [{ type: "ping", dormant: true }])
 })
 
 test("the next gateway is tried after a loss, and those that the welcome names", async () => {

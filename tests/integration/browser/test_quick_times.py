@@ -17,7 +17,9 @@ pytestmark = [pytest.mark.browser, pytest.mark.long]
 _SOON = "--enable-features=IntensiveWakeUpThrottling:grace_period_seconds/1"
 #: A user whose name ends in `-old` does not ask for prompts, like a client of 0.3.0.
 _CONNECT = """
-  window.Old = class extends WebSocket { send(text) { super.send(text.replace(',"prompt"', "")) } }
+  window.Old = class extends WebSocket {
+    send(text) { super.send(text.replace(',"prompt","dormant"', "")) }
+  }
   import("/v1/presence.js").then(({ connect }) => {
     window.clients = USERS.map((user) => connect(location.origin, {
       token: `dev:${user}`, ...(user.endsWith("-old") && { WebSocket: Old }),
