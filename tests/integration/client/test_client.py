@@ -453,11 +453,14 @@ async def test_a_refusal_that_nothing_reads_is_logged_once(
     assert caplog.messages == ([] if is_read else [warning])
 
 
-async def test_an_end_that_nothing_reads_is_logged(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(
+    ("code", "logged"), [(4401, ["RefusalUnhandled code=4401 reason='why'"]), (4403, [])]
+)
+async def test_an_end_that_nothing_reads_is_logged_unless_it_is_a_kick(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, code: int, logged: list[str]
 ) -> None:
     async with cluster(1) as gateways, client_of(gateways) as alice:
-        await gateways[0].close_all(4403, "kicked")
+        await gateways[0].close_all(code, "why")
         with pytest.raises(SessionLost):
             await alice.set_status("away")
-    assert caplog.messages == ["RefusalUnhandled code=4403 reason='kicked'"]
+    assert caplog.messages == logged
