@@ -204,6 +204,14 @@ test-community: community-build  ## run the example app's own tests, and drive i
 test-desk: $(STAMP) desk-build  ## drive the support desk in Chromium, through reloads and faults of a cluster
 	PYTEST_ADDOPTS= $(PYTEST) examples/desk/test_desk.py $(ARGS)
 
+# The app has a copy of the client, which must follow its source.
+examples/expo/node_modules: $(wildcard js/*.js js/*.ts js/lib/*.js js/server/*.js) js/package.json
+
+test-expo: $(STAMP) examples/expo/node_modules  ## bundle the Expo app for Android and iOS, and run it in Jest against a server
+	cd examples/expo && node_modules/.bin/tsc
+	cd examples/expo && EXPO_OFFLINE=1 EXPO_NO_TELEMETRY=1 node_modules/.bin/expo export --max-workers 1
+	cd examples/expo && PATH="$(abspath $(BIN)):$$PATH" node_modules/.bin/jest --runInBand --verbose $(ARGS)
+
 coverage: $(STAMP)  ## run the quick tests with coverage; fails below the threshold in pyproject.toml
 	@$(MAKE) --no-print-directory test ARGS="--cov $(ARGS)"
 
@@ -266,7 +274,7 @@ lock: $(STAMP)  ## regenerate the lock files (ARGS="--upgrade")
 	$(RESOLVE) --no-annotate --output-file examples/community/requirements.lock examples/community/requirements.txt
 
 clean:  ## remove caches and build output, but keep the environment
-	rm -rf build dist examples/community/dist examples/desk/.next .coverage .coverage.* .hypothesis \
-	  .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
+	rm -rf build dist examples/community/dist examples/desk/.next examples/expo/dist .coverage .coverage.* \
+	  .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	find crdt presence_actors tests benchmarks examples -type d -name __pycache__ -prune \
 	  -exec rm -rf {} +

@@ -82,7 +82,8 @@ def test_s_supply_the_javascript_client_has_no_dependency_and_its_tools_have_has
         for path in all_files()
         if path.name == "package-lock.json"
         for name, package in json.loads(text_of(path))["packages"].items()
-        if name.startswith("node_modules/") and not package.get("link")  # A link is our own client.
+        if name.startswith("node_modules/")
+        and package.get("resolved") not in ("../../js", "file:../../js")  # Our own client.
     }
     assert packages
     assert [

@@ -51,7 +51,7 @@ def test_the_copies_of_the_version_agree_with_the_package() -> None:
     lock = json.loads(text_of(ROOT / "js/package-lock.json"))
     examples = [json.loads(text_of(path)) for path in ROOT.glob("examples/*/package-lock.json")]
     linked = [
-        example["packages"]["../../js"]
+        example["packages"].get("../../js") or example["packages"]["node_modules/presence-actors"]
         for example in examples
         if example["name"] != "presence-actors-rivals"
     ]

@@ -77,6 +77,13 @@ def test_each_example_is_run() -> None:
     assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "phi.py"}
 
 
+def test_the_page_on_react_native_shows_the_files_of_its_app() -> None:
+    """The long run checks their types, and runs them."""
+    page = text_of(ROOT / "docs/clients/react-native.md")
+    for name in ("src/Presence.tsx", "jest.config.js"):
+        assert text_of(ROOT / "examples/expo" / name) in page
+
+
 @pytest.mark.parametrize("example", ALONE)
 def test_an_example_without_a_cluster_prints_the_expected_lines(example: str) -> None:
     """The example needs only the package, and its output is deterministic."""

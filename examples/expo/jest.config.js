@@ -1,0 +1,4 @@
+module.exports = {
+  preset: "jest-expo",
+  transformIgnorePatterns: ["/node_modules/(?!\\.pnpm|@?react-native|@?expo|presence-actors)"],
+}
