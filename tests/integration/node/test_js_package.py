@@ -92,6 +92,11 @@ def test_a_friend_sees_a_phone_being_renamed_and_put_away(js_package: None) -> N
     _run("node", "--test", "test/long/phone.test.mjs")
 
 
+@pytest.mark.long
+def test_an_app_without_timers_is_away_and_keeps_its_seat(js_package: None) -> None:
+    _run("node", "--test", "test/long/background.test.mjs")
+
+
 def _play(client: Path, url: str) -> str:
     return _run("node", "test/two-users.mjs", client, url).strip()
 
