@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.serving import serving
-from tests.project_files import ROOT, name_of, python_files
+from tests.project_files import ROOT, name_of, python_files, text_of
 
 pytestmark = pytest.mark.slow
 
