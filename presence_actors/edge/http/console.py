@@ -101,6 +101,7 @@ async def webhooks(call: Call) -> web.Response:
 async def zone(call: Call) -> web.Response:
     """Answer an operator with the state of the zone, also while the gateway is not ready."""
     if not call.is_operator:
+        await call.run(CheckAccess())  # It refuses a revoked token.
         error = "this is for operators; use the token in the link of presence console"
         raise FrameRefused(ErrorCode.FORBIDDEN, error)
     if call.api.summarize_zone is None:

@@ -378,6 +378,7 @@ async def test_the_manuals_token_and_permits_open_only_friends_and_one_room(monk
     async with Server(closed=True, **keys) as server, connect(server.url, token) as ann:
         await ann.watch(["ben"], permit=app["friends_permit"]("ann", ["ben"]))
         await ann.join("a", permit=app["room_permit"]("ann", "a"))
-        for forbidden in (ann.join("b"), ann.watch(["cho"])):
-            with pytest.raises(PresenceError, match="allows"):
-                await forbidden
+        with pytest.raises(PresenceError, match="ann may not join b"):
+            await ann.join("b")
+        with pytest.raises(PresenceError, match=r"ann may not .*cho"):
+            await ann.watch(["cho"])

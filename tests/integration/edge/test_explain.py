@@ -80,7 +80,7 @@ def test_a_fifth_explanation_at_once_is_refused():
     async def scenario() -> None:
         may_answer = asyncio.Event()
 
-        async def ask_seats(_question: bytes) -> dict[str, bytes | None]:
+        async def ask_seats(_subject: str, _question: bytes) -> dict[str, bytes | None]:
             await may_answer.wait()
             return {"a/w0": b"not a report"}
 

@@ -67,7 +67,9 @@ async def test_a_cancellation_says_whether_it_has_ended_a_trigger():
 
 
 async def test_a_bad_call_gets_an_error_that_names_its_cause():
-    others = mint("shop", key=KEY, scopes=[one for one in Scope if one != Scope.TRIGGER])
+    rest_of_scopes = [one for one in Scope if one not in (Scope.TRIGGER, Scope.EXPLAIN)]
+    others = mint("shop", key=KEY, scopes=rest_of_scopes)
+    console = mint("shop", key=KEY, scopes=[*rest_of_scopes, Scope.EXPLAIN])
     async with QuickZone(token_key=KEY) as zone:
         for rest, body, words in (
             ("/seat", {"user": "eve"}, "a trigger needs a webhook"),
@@ -86,3 +88,5 @@ async def test_a_bad_call_gets_an_error_that_names_its_cause():
         for method, rest in (("GET", ""), ("PUT", "/seat"), ("DELETE", "/seat?user=eve")):
             status, error = await ask(zone, method, rest, token=others)
             assert (status, "trigger" in str(error)) == (403, True)
+            status, _ = await ask(zone, method, rest, token=console)
+            assert status == (200 if method == "GET" else 403)

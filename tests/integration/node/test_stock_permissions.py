@@ -33,7 +33,8 @@ async def test_stock_clients_in_one_private_room_each_see_what_they_may(node: No
             team = await alice.join("team")
             await bob.connect()
             await eve.connect()
-            assert "room:other" in (await eve.join("room:other", permit=""))["reason"]
+            refused = await eve.join("room:other", permit="")
+            assert "eve may not join or watch other" in refused["reason"]
             watching = await bob.join(TEAM, permit=mint_permit("bob", key=KEY, watch=["team"]))
             assert watching["response"] == {"track": False}
             permit = mint_permit("eve", key=KEY, join=["team"])
