@@ -61,10 +61,10 @@ class Client extends Emitter {
   #requests = new Requests({
     timers: this._timers,
     isOpen: () => this._connection.isOpen,
-    write: (text, { type, topic }) => {
+    write: (text, { type, topic, since }) => {
       // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
       if (type === "unset") this.#rooms.delete(topic)
-      if (type === "set" && topic && !this.#joinsSent.has(topic)) this.#joinsSent.set(topic, this._now)
+      if (type === "set" && topic && !this.#joinsSent.has(topic)) this.#joinsSent.set(topic, since)
       this._connection.write(text)
     },
     onAnswer: (flight, answer) => this.#answered(flight, answer),
@@ -593,7 +593,7 @@ class Client extends Emitter {
     const instead = granted && { type: "set", topic, ...granted }
     const meta = this._meta(topic, before)
     if (meta) {
-      const since = granted ? granted.since : this.#joinsSent.get(topic)
+      const since = (granted ? granted.since : this.#joinsSent.get(topic)) ?? this._now
       this.#requests.enqueue({ type: "set", topic, meta, since }, waiting, instead)
     } else {
       // Another gateway may hold the entry for the grace period. Take it over and end it at once.

@@ -12,6 +12,7 @@ import { now, resendMs } from "./time.js"
  * @property {number} [id]
  * @property {number} [at] When the user made this change. It is sent as an age.
  * @property {string} [topic]
+ * @property {number} [since]
  * @property {string[]} [topics]
  * @property {string[]} [users]
  * @property {object} [keys]

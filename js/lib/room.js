@@ -105,7 +105,7 @@ export class Room extends Emitter {
   }
 
   set(meta = {}) {
-    return this.#client._request({ type: "set", topic: this.topic, meta })
+    return this.#client._request({ type: "set", topic: this.topic, meta, since: this.#client._now })
   }
 
   /** @param {object} meta */

@@ -25,12 +25,12 @@ test("hello names the token, and the room is joined and watched after the welcom
   await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)
   assert.deepEqual(said, [
-    { type: "set", topic: LOBBY, meta: { mood: "curious" } },
+    { type: "set", topic: LOBBY, meta: { mood: "curious" }, since: 5 },
     { type: "sub", topics: [LOBBY] },
   ])
 })
 
-test("a first join leaves its time to the gateway, and claims one only if its answer was lost", async () => {
+test("a join carries the server time, and repeats it if its answer was lost", async () => {
   const peer = new Peer()
   await peer.stand({ server_ms: 70_000 })
   await peer.pass(20)
@@ -39,7 +39,7 @@ test("a first join leaves its time to the gateway, and claims one only if its an
   await peer.pass(5)
   room.set({ a: 2 })
   const [, first] = peer.said()
-  assert.deepEqual([first.type, first.since], ["set", undefined])
+  assert.deepEqual([first.type, first.since], ["set", 70_020])
   const [again] = await peer.returns()
   assert.deepEqual([again.type, again.meta, again.since], ["set", { a: 2 }, 70_020])
 })

@@ -148,7 +148,7 @@ test("a slow fetch does not bring an older profile back", async () => {
   await slow
 })
 
-for (const [ms, resumed, since] of [[10_000, "s1", 5], [HOUR_MS, undefined, undefined]]) {
+for (const [ms, resumed, since] of [[10_000, "s1", 5], [HOUR_MS, undefined, 9]]) {
   test(`an app that leaves is silent for ${ms} ms in the background, and returns whole`, async () => {
     const [appState, token, permit] = [new AppState(), mock.fn(() => "t"), mock.fn(() => permitOf("mod"))]
     const peer = await standing({ appState, token, background: "leave" }, { heartbeat_ms: 1_000, token_ms: 9_000 })

@@ -194,8 +194,8 @@ class Requests:
     ) -> list[SessionEffect]:
         """Send a request, or queue it while disconnected or while a retry is pending.
 
-        The gateway dates a join. Only one that is resent after a lost answer claims a time, since
-        it may be visible already.
+        A join carries the server time, if known. Otherwise a join that is resent after a lost
+        answer would get a later `since`.
         """
         refusal = self._refusal(message)
         if refusal is not None:
@@ -204,6 +204,7 @@ class Requests:
         match message:
             case Set(topic=str(topic)) if topic not in self._rooms:
                 self._rooms[topic] = _Room(since=now)
+                flight.message = msgspec.structs.replace(message, since=now)
             case Intent():
                 flight.message = msgspec.structs.replace(message, made=now)
                 # One that waits would follow this intent, and overwrite its newer text.
@@ -567,8 +568,7 @@ class Requests:
             for request in flight.requests
         ]
         # Omit the status, which belongs to the device and was already sent.
-        since = None if is_new else room.since
-        message = Set(topic=topic, meta=self._desired_meta(topic, room, before), since=since)
+        message = Set(topic=topic, meta=self._desired_meta(topic, room, before), since=room.since)
         standing = room.meta is not None
         self._enqueue(_InFlight(message, requests, repeated=not is_new, standing=standing))
 

@@ -131,7 +131,6 @@ class Admission:
         gateway.registry.connect(session, connection.id)
         self._permissions.resume(connection, session)
         connection.session, connection.hello_at = session.key, gateway.now
-        connection.is_first = not hello.session
         self._welcome(connection.id, session)
         connection.takes_lists = STATUSES_CAP in hello.caps
         connection.takes_own = OWN_CAP in hello.caps

@@ -80,7 +80,6 @@ class Connection:
         "held",
         "hello_at",
         "id",
-        "is_first",
         "lease_ms",
         "listening",
         "may_be_dormant",
@@ -113,8 +112,6 @@ class Connection:
         self.session: SessionKey | None = None
         #: When the `hello` arrived.
         self.hello_at: Now | None = None
-        #: Whether the session began on this connection, so that it has no entry to restate.
-        self.is_first = False
         #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP` and `OWN_CAP`.
         self.takes_doubt = self.takes_lists = self.takes_own = False
         #: Whether it has announced `DORMANT_CAP`, and since when it is dormant.

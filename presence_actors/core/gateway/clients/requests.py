@@ -62,6 +62,10 @@ _EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set th
 #: Frames that end something are never refused for their rate. Broadcasts have their own limit.
 _EXEMPT: Final = (Bye, Unset, Unsub, Unlisten, Speak, Broadcast)
 _USES: Final = (Set, Patch, Unset, Intent, Amend)
+#: A new join keeps its client's time only if that lags by at most this much. The clock of a page
+#: that was busy lags more, and she would seem the older member. A time that is kept is also what
+#: another gateway gets if the answer is lost, so that watchers then see no update.
+_CLAIM_MS: Final = 100
 
 
 class ClientRequests:
@@ -209,12 +213,13 @@ class ClientRequests:
         self, connection_id: ConnectionId, session: Session, topic: Topic, message: Set
     ) -> None:
         gateway, enters = self._gateway, topic not in session.entries
-        # Earlier clients date a first join too, by a clock that lags if their page was busy.
-        is_first = self._connections.by_id[connection_id].is_first
-        claimed = gateway.now.wall if is_first or message.since is None else message.since
+        now, hello_at = gateway.now.wall, self._connections.by_id[connection_id].hello_at
+        claimed = max(now if message.since is None else message.since, session.since)
+        # A time from before this connection is that of a join which the client repeats.
+        if hello_at is not None and hello_at.wall <= claimed < now - _CLAIM_MS:
+            claimed = now
         # The previous gateway's clock may be ahead of ours.
-        newest = gateway.now.wall + gateway.knobs.drift_ms_max
-        start = WallMs(min(max(claimed, session.since), newest))
+        start = WallMs(min(claimed, now + gateway.knobs.drift_ms_max))
         since = gateway.registry.set_entry(session, topic, start, message.meta or {})
         gateway.accept(connection_id, message.id, since)
         if enters:

@@ -405,14 +405,15 @@ def test_a_set_that_is_refused_leaves_the_status_as_it_was(topic: str) -> None:
     assert entry_status(last_row(stage, OWN).status).word == "online"
 
 
-def test_a_join_on_a_session_s_first_connection_gets_the_gateway_s_time() -> None:
+@pytest.mark.parametrize(("late_ms", "kept_ms"), [(100, 100), (101, 0), (1_500, 0), (9_000, 0)])
+def test_a_first_join_with_a_late_time_gets_the_gateway_s(late_ms: int, kept_ms: int) -> None:
     """A page that was busy while its welcome arrived has a late clock, and would seem older."""
     stage = Stage()
     alice = stage.connects("alice")
     stage.says(alice, Hello())
-    stage.ticks()
-    message = Set(id=1, topic="room:lobby", since=WallMs(WALL + stage.at - 30))
-    assert only(stage.says(alice, message), alice) == Ok(id=1, since=WallMs(WALL + stage.at))
+    stage.at += 2_000
+    message = Set(id=1, topic="room:lobby", since=WallMs(WALL + stage.at - late_ms))
+    assert only(stage.says(alice, message), alice).since == WALL + stage.at - kept_ms
 
 
 def test_a_patch_changes_a_part_of_the_meta() -> None:

@@ -533,7 +533,7 @@ def test_unanswered_requests_are_merged_and_each_is_answered() -> None:
     client.connects()
     since = WallMs(client.at)
     first = sent(client.asks(1, Set(topic="room:lobby", meta={"a": 1})))
-    assert first == [Set(id=1, topic="room:lobby", meta={"a": 1})]
+    assert first == [Set(id=1, topic="room:lobby", meta={"a": 1}, since=since)]
     client.asks(2, Patch(topic="room:lobby", meta={"b": 2}))
     client.happens(ConnectionLost(1006, ""))
     client.asks(3, Patch(topic="room:lobby", meta={"a": None}))
@@ -543,12 +543,13 @@ def test_unanswered_requests_are_merged_and_each_is_answered() -> None:
     assert client.receives(done) == [Resolve(RequestId(number), done) for number in (1, 2, 3)]
 
 
-def test_a_join_between_connections_leaves_its_time_to_the_gateway() -> None:
+def test_a_join_between_connections_counts_from_the_next_one() -> None:
     client = Harness()
     client.connects()
     client.happens(ConnectionLost(1006, ""))
     client.asks(1, Set(topic="room:lobby", meta={}))
-    assert sent(client.connects()) == [Set(id=2, topic="room:lobby", meta={})]
+    later = msgspec.structs.replace(welcome(client.dials().resume), server_ms=SINCE + 500)
+    assert [join.since for join in sent(client.receives(later))] == [SINCE + 500]
 
 
 def test_a_status_asked_for_between_connections_goes_into_the_hello() -> None:

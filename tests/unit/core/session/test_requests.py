@@ -104,7 +104,7 @@ def test_a_room_left_and_joined_again_between_connections_is_only_joined() -> No
     orders.take(RequestId(3), Set(topic="room:a", meta={"n": 2}), connected=False)
     assert restated(orders) == [
         Resolve(RequestId(2), Ok(id=0)),
-        Say(Set(id=4, topic="room:a", meta={"n": 2})),
+        Say(Set(id=4, topic="room:a", meta={"n": 2}, since=NOW)),
     ]
 
 
@@ -152,7 +152,7 @@ def test_a_new_session_does_not_inherit_since() -> None:
     orders.answer(Ok(id=1, since=SINCE))
     orders.note_disconnected()
     assert orders.restate(resumed=False, reported_status="online", now=NOW) == [
-        Say(Set(id=2, topic="room:a", meta={}))
+        Say(Set(id=2, topic="room:a", meta={}, since=NOW))
     ]
 
 
