@@ -19,7 +19,7 @@ from typing import Final
 from presence_actors.cli.quantities import parse_share, parse_span
 from presence_actors.errors import ConfigError
 
-__all__ = ["NEVER", "BadLine", "Line", "read_lines"]
+__all__ = ["NEVER", "BadLine", "Line", "read_lines", "with_compact_amounts"]
 
 NEVER: Final = 1 << 62
 
@@ -117,13 +117,24 @@ def read_lines(lines: Sequence[str], *, sites_max: int = len(ascii_lowercase)) -
     return read
 
 
+def with_compact_amounts(line: str) -> str:
+    """Return a line in which each time and each share is one word.
+
+    >>> with_compact_amounts("1 h loss 5 % d for 1 m 30 s, 2 h")
+    '1h loss 5% d for 1m30s, 2h'
+    """
+    # In `loss 0.1 d`, the letter is a site.
+    line = re.sub(r"(loss [\d., ]+)|(?<=\d) (?=[hd]\b)", lambda found: found[1] or "", line)
+    line = re.sub(r"(?<=\d) (?=(?:ms|s|min|m)\b|%)", "", line)
+    return re.sub(r"(\d(?:s|min|m|h|d)) (?=[\d.]+(?:ms|s|min|m|h)\b)", r"\1", line)
+
+
 def _refusal(constraint: str) -> ConfigError:
     return ConfigError("", "", constraint)
 
 
 def _read(index: int, text: str, letters: str) -> Line:
-    plain = " ".join(text.lower().replace("→", "->").split())
-    plain = re.sub(r"(?<=\d) (?=(?:ms|s|min|m)\b|%)", "", plain)
+    plain = with_compact_amounts(" ".join(text.lower().replace("→", "->").split()))
     plain = re.sub(r"\b(power|cut|kill)[ _]?(off|gateway|devices|worker)\b", r"\1-\2", plain)
     if (found := _LINE.fullmatch(plain)) is None or not found["at"][0].isdigit():
         raise _refusal(_FORM)

@@ -167,7 +167,7 @@ class Recorder:
         self._served: set[DeviceKey] = set()
         #: The (site, user) whose app has seen her present, and has not acted since.
         self._present: set[tuple[int, int]] = set()
-        self._is_started = False
+        self.is_started = False
 
     @property
     def users(self) -> list[str]:
@@ -181,7 +181,7 @@ class Recorder:
 
     def start(self) -> None:
         """Begin to record, with all that differs from the initial state."""
-        self._is_started = True
+        self.is_started = True
         self.beliefs += [
             Belief(0, site, user, shown, "the site did not show the initial users")
             for site, users in self._shown.items()
@@ -217,7 +217,7 @@ class Recorder:
             self._present.discard((site, user))
         elif not shown.is_doubt:
             self._present.add((site, user))
-        if self._is_started:
+        if self.is_started:
             self.beliefs.append(Belief(at_ms, site, user, shown, why))
 
     def note_all(self, at_ms: int, site: int, statuses: Mapping[str, StatusFrame]) -> None:
@@ -228,5 +228,5 @@ class Recorder:
     def note_served(self, at_ms: int, key: DeviceKey, *, is_served: bool) -> None:
         """Record that a server has accepted a device, or that the device has lost it."""
         (self._served.add if is_served else self._served.discard)(key)
-        if self._is_started:
+        if self.is_started:
             self.service.append(Served(at_ms, *key, is_served))

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from presence_actors.lab.experiments import simulated
-from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
+from presence_actors.lab.experiments.definition import Experiment, Strategy, StrategyFile, Target
 from presence_actors.lab.experiments.judge import judge
 from presence_actors.lab.experiments.own_strategy import OwnStrategy
 from presence_actors.lab.experiments.own_system import OwnSystem
@@ -47,6 +47,7 @@ from presence_actors.lab.experiments.workload import draw_schedule
 __all__ = [
     "Finished",
     "Trial",
+    "count_trials",
     "judged_again",
     "report_of",
     "run_trial",
@@ -95,6 +96,13 @@ def why_left_out(experiment: Experiment) -> str | None:
     from presence_actors.lab.experiments import real  # noqa: PLC0415  # loads Ray
 
     return real.why_left_out(experiment)
+
+
+def count_trials(experiment: Experiment) -> int:
+    """Return the number of an experiment's trials, without reading its files."""
+    files = [*filter(None, map(StrategyFile.parse, experiment.strategies))]
+    contenders = (experiment.ours, experiment.systems, variants(experiment), files)
+    return experiment.repeat * sum(map(len, contenders))
 
 
 def trials_of(

@@ -1,6 +1,7 @@
 """Systems under `presence experiment --system`: a toy, mute ones, and broken adapters."""
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -20,7 +21,13 @@ from presence_actors.lab.experiments.real.network import why_unavailable
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.results import ranked, says_too_little
 from presence_actors.lab.experiments.runner import run_trial, trials_of
-from presence_actors.lab.experiments.schedule import Action, Status, StrategyFailed, Verb
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    FellBehind,
+    Status,
+    StrategyFailed,
+    Verb,
+)
 from presence_actors.lab.experiments.service import measure_service
 from presence_actors.lab.experiments.workload import draw_schedule
 from tests.command_line import run_here
@@ -67,7 +74,7 @@ def script(tmp_path):
 
 BROKEN = {
     "exited with the status 3": ("echo no licence >&2; exit 3", driver()),
-    "`serve 0` did not print": ("sleep 600", driver()),
+    "`serve 0` did not print .* if it needs longer": ("sleep 600", driver()),
     "`serve .` printed 'Listening'": (f"echo Listening; {SERVE}", driver()),
     "`drive 1` exited with the status 0": (SERVE, driver("exit")),
     "did not answer a ping": (SERVE, driver(f"{showing('online')}; sleep 600")),
@@ -107,6 +114,21 @@ def last_words(path, arguments="", **more):
     )
     (trial,) = trials_of(experiment, systems=own_systems(experiment, []))
     return run_trial(trial).run.calls
+
+
+def test_an_adapter_can_ask_for_more_time_to_start(script, monkeypatch):
+    monkeypatch.setattr(adapter, "_START_SECONDS", 2)
+    wait = """echo '{"start_s":60}'; sleep 4"""
+    path = script("slow", f"{wait}; {SERVE}", f"{wait}; {driver(showing('online'))}")
+    _, history = play(path, short("1s cut a"))
+    assert history.beliefs == []
+
+
+def test_a_run_in_which_a_server_is_starved_of_cpu_has_no_result(script):
+    busy = f"taskset -c {min(os.sched_getaffinity(0))} sh -c 'while :; do :; done' &"
+    serve = f"if [ $2 = 1 ]; then {busy * 4} fi; {SERVE}"
+    with pytest.raises(FellBehind, match=r"no result: .* the machine b waited for a CPU"):
+        play(script("starved", serve, driver(showing("online"))), short("1s cut a for 30s"))
 
 
 def test_an_adapter_gets_its_arguments_before_the_verb(script):

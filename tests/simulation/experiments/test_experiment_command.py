@@ -10,7 +10,7 @@ import sys
 import pytest
 from rich.console import Console
 
-from presence_actors.lab.experiments.command import printing
+from presence_actors.lab.experiments.command import printing, running
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.wording import CAVEAT
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
@@ -117,6 +117,13 @@ def test_a_sweep_gives_one_table_and_its_histories_can_be_judged_again(tmp_path,
 
     run_here("experiment", "flap.toml", "--out", "flap", "--no-plots", "--no-histories")
     assert "is missing" in run_here("experiment", "judge", "flap/9s").stderr
+
+
+def test_a_sweep_says_how_many_runs_it_plans_before_it_prepares_any(monkeypatch):
+    monkeypatch.setattr(running, "draw_schedule", lambda *_: sys.exit(3))
+    values = ",".join(f"{seconds}s" for seconds in range(1, 2_001))
+    done = run_here("experiment", "halves", "--for", values, "--repeat", "1000")
+    assert done.stdout == "The sweep has 2,000 values, and plans 14,000,000 runs.\n"
 
 
 @pytest.mark.parametrize(

@@ -24,8 +24,9 @@ from presence_actors.cli.quantities import (
     parse_span,
     parse_whole,
     span_text,
+    unit_warning,
 )
-from presence_actors.config import parse_knob
+from presence_actors.config import Knobs, parse_knob
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import (
     CUSTOM,
@@ -36,9 +37,14 @@ from presence_actors.lab.experiments.definition import (
     StrategyFile,
     Target,
 )
-from presence_actors.lab.experiments.fault_lines import BadLine, read_faults, sites_named
+from presence_actors.lab.experiments.fault_lines import (
+    BadLine,
+    read_faults,
+    sites_named,
+)
 from presence_actors.lab.experiments.trace_table import ROLES
 from presence_actors.lab.experiments.trace_times import FORMATS
+from presence_actors.lab.fault_language import with_compact_amounts
 from presence_actors.runtime.operator_files import decode_text
 
 __all__ = [
@@ -62,6 +68,9 @@ DEFAULTS: Final = Experiment(topology="")
 _SETTINGS: Final = ("settings", "knobs")
 #: Times or shares with commas between them, in the line of a fault.
 _LIST: Final = re.compile(r"\[?(?!\d+,\d+%)\b(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
+_MIXED: Final = "mixes shares with and without %; give each value its unit, as in 0.1%, 1%"
+#: A setting without a unit is in milliseconds. So many times below its default, it meant seconds.
+_IMPLAUSIBLE: Final = 100
 #: The shipped adapters once took their timeout from such a variable, and still accept it.
 _VARIABLES: Final = "RIVAL_"
 
@@ -74,6 +83,10 @@ class Swept(NamedTuple):
     values: dict[str, Any]
     #: The flag and its texts, which give this list.
     words: list[str]
+
+
+class _Ambiguous(ConfigError):
+    """A text can be read as one value and as a list."""
 
 
 def _seed(name: str, text: str) -> int:
@@ -128,7 +141,8 @@ def _plain_lines(text: str) -> tuple[str, ...]:
 
 def _lines(_name: str, text: str) -> tuple[str, ...] | Swept:
     lines = _plain_lines(text)
-    lists = [(index, found) for index, line in enumerate(lines) for found in _LIST.finditer(line)]
+    compact = enumerate(map(with_compact_amounts, lines))
+    lists = [(index, found) for index, line in compact for found in _LIST.finditer(line)]
     if not lists:
         return lines
     index, found = lists[-1]
@@ -136,11 +150,27 @@ def _lines(_name: str, text: str) -> tuple[str, ...] | Swept:
         raise BadLine(index, lines[index], "has a second list; sweep one value at a time")
 
     def line_with(value: str) -> str:
-        return lines[index][: found.start()] + value + lines[index][found.end() :]
+        return found.string[: found.start()] + value + found.string[found.end() :]
 
     texts = [value.strip() for value in found[1].split(",")]
+    if _mixes_units(texts):
+        raise BadLine(index, lines[index], _MIXED)
     values = {one: (*lines[:index], line_with(one), *lines[index + 1 :]) for one in texts}
     return Swept(line_with("…"), values, ["--faults", "; ".join(lines)])
+
+
+def _mixes_units(texts: list[str]) -> bool:
+    """Return whether a list is like `0.1, 0.5, 1%`, whose sign may be meant for all."""
+    has_bare = any(re.fullmatch(r"[\d.]*[1-9][\d.]*", text) for text in texts)
+    return has_bare and any(text.endswith("%") for text in texts)
+
+
+def _users(name: str, text: str) -> int:
+    # 1,500 and 100,000 are plain, but 100,200 and 10,100,200 may be lists.
+    if re.fullmatch(r"(?!\d,\d{3}$)\d{1,3}(,[1-9]\d\d)+", text):
+        number, values = text.replace(",", ""), text.replace(",", ", ")
+        raise _Ambiguous(name, text, f"may be a number or a list; write {number} or '{values}'")
+    return parse_whole(name, text)
 
 
 def _choice(among: type[StrEnum]) -> Kind:
@@ -217,6 +247,8 @@ class Parameter:
         found = _one_or_several(partial(self.kind.read, name), parts)
         if not isinstance(found, dict):
             return found
+        if _mixes_units([*found]):
+            raise ConfigError(name, ", ".join(found), _MIXED)
         return Swept(self.name.replace("_", " "), found, [self.flags[0], ", ".join(found)])
 
 
@@ -226,6 +258,8 @@ def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noq
         text = "".join(parts)
         try:
             return read(text)
+        except _Ambiguous:
+            raise
         except ConfigError:
             parts = re.split(r",\s+" if re.search(r",\s", text) else ",", text.strip("[]"))
             # 0,5 may be meant as a fraction.
@@ -240,7 +274,15 @@ def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noq
 
 def _setting(name: str, parts: list[str]) -> tuple[str, int | Swept]:
     field, _ = parse_knob(name, "1s")
-    found = _one_or_several(lambda text: parse_knob(name, text)[1], parts)
+
+    def read(text: str) -> int:
+        _, span_ms = parse_knob(name, text)
+        warning = unit_warning(name, text)
+        if warning and span_ms * _IMPLAUSIBLE < getattr(Knobs(), field):
+            raise ConfigError(name, text, f"has no unit; write {text}s, or {text}ms")
+        return span_ms
+
+    found = _one_or_several(read, parts)
     if not isinstance(found, dict):
         return field, found
     return field, Swept(field.removesuffix("_ms"), found, ["--knob", f"{field}={','.join(found)}"])
@@ -275,7 +317,9 @@ PARAMETERS: Final = (
     Parameter("loss", _SHARE, _FAULT, "Frames that `lossy` drops."),
     Parameter("delay_ms", _SPAN, _FAULT, "Delay of `slow`, in each direction."),
     Parameter("period_ms", _SPAN, _FAULT, "One cut and heal of `flapping`."),
-    Parameter("users", _COUNT, _LOAD, "Users. Those beyond 1,000 are loaded in bulk."),
+    Parameter(
+        "users", Kind(str, _users, "N"), _LOAD, "Users. Those beyond 1,000 are loaded in bulk."
+    ),
     Parameter("actions", _RATE, _LOAD, "Actions of each user."),
     Parameter("moves", _SHARE, _LOAD, "Actions that move a device to another site."),
     Parameter("crashes", _SHARE, _LOAD, "Actions that end a session without a goodbye."),

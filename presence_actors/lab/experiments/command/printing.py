@@ -21,6 +21,7 @@ from presence_actors.lab.experiments.report.wording import (
     NOT_RECORDED,
     app_columns,
     common_lines,
+    counted,
     differing_parameters,
     format_brief,
     format_estimate,
@@ -49,7 +50,7 @@ from presence_actors.lab.experiments.results import (
     ranked,
     says_too_little,
 )
-from presence_actors.lab.experiments.runner import Trial, trials_of, why_left_out
+from presence_actors.lab.experiments.runner import Trial, count_trials, trials_of, why_left_out
 from presence_actors.lab.experiments.schedule import PLAYING
 from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES, lines_of
 
@@ -59,6 +60,7 @@ __all__ = [
     "print_comparison",
     "print_failures",
     "print_matrix",
+    "print_plan",
     "print_report",
     "print_sweep",
     "steps_text",
@@ -117,6 +119,12 @@ _LINE_SECONDS: Final = 10.0
 _WEIGHT_OF_OURS: Final = 20
 
 
+def print_plan(experiments: Sequence[Experiment]) -> None:
+    """Say how many runs a sweep has. Even to prepare a large one takes long."""
+    runs = counted(sum(map(count_trials, experiments)), "run")
+    _out.print(f"The sweep has {counted(len(experiments), 'value')}, and plans {runs}.")
+
+
 class TrialProgress:
     """Shows the share of the work that is done, and the current step."""
 
@@ -161,7 +169,9 @@ class TrialProgress:
         self.show(text)
 
     def repeat(self, trial: Trial) -> None:
-        """Say that a trial gets a second attempt."""
+        """Say that a trial gets a second attempt, which adds to the work."""
+        self._total += _weight(trial)
+        self._bar.update(self._task, total=self._total)
         self._console.print(f"{_title(trial)} fell behind its schedule, and will run again alone")
 
     def finish(self, trial: Trial) -> None:

@@ -130,6 +130,7 @@ def _prepared(experiment: Experiment) -> tuple[Experiment, _Files]:
 def run_sweep(swept: Swept, experiments: dict[str, Experiment], name: str, output: Output) -> None:
     """Run an experiment for each value, and join their results in one table and one plot."""
     began = time.monotonic()
+    printing.print_plan([*experiments.values()])
     prepared = {text: _prepared(one) for text, one in experiments.items()}
     for one in experiments.values():
         _prepare_machines(one)
@@ -356,6 +357,7 @@ def _results(
         _await(futures, trial, progress)
         with in_processes(_run_in_child, [trial], 1, tune_collector) as again:
             _await(again, trial, progress)
+        progress.finish(trial)
         yield again[0].result()
 
 

@@ -3,7 +3,7 @@
 `docs/rivals.md` defines the protocol. A system may be as wrong as it likes, and is judged for that.
 An adapter that exits, stops answering or breaks the protocol fails the run instead, because the
 judge would blame the system for its silence. So does one that the schedule asks for more than it
-says that it can do.
+says that it can do. A run in which this host has starved the system of CPU has no result.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -23,8 +23,10 @@ from presence_actors.lab.experiments.real.hosts import Hosts
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.experiments.real.outages import Outages
 from presence_actors.lab.experiments.real.player import Stage
+from presence_actors.lab.experiments.real.starvation import Starvation
 from presence_actors.lab.experiments.schedule import (
     Action,
+    FellBehind,
     Schedule,
     SiteFault,
     Status,
@@ -33,13 +35,17 @@ from presence_actors.lab.experiments.schedule import (
 
 __all__ = ["AdapterUsers"]
 
-#: The wait for the first `ready`, and for the answer to a later ping.
+#: The wait for the first `ready`, the most that a process can ask for instead, and the wait for the
+#: answer to a later ping.
 _START_SECONDS: Final = 60.0
+_START_SECONDS_MAX: Final = 3_600
 _ANSWER_SECONDS: Final = 5.0
 _PING_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
 _QUOTED_LINES: Final = 8
 _QUOTED_CHARACTERS: Final = 200
+_FLUSH: Final = "does it flush its output?"
+_ASK_FOR_TIME: Final = 'if it needs longer, first print {"start_s":300}; and flush each line'
 _SHOWN: Final = {status.name.lower().replace("_", "-"): status for status in Status}
 
 
@@ -47,6 +53,7 @@ class _Line(msgspec.Struct):
     """A line of an adapter: `ready`, what a watcher shows, or whether a device is served."""
 
     ready: bool = False
+    start_s: Annotated[float, msgspec.Meta(gt=0, le=_START_SECONDS_MAX)] | None = None
     version: str = ""
     can: list[str] = []
     site: int = -1
@@ -63,6 +70,8 @@ class _Call:
     def __init__(self, name: str, process: asyncio.subprocess.Process, log: Path) -> None:
         self.name, self.process, self._log = name, process, log
         self.is_ready = False
+        #: The time that it has asked for, until it is ready.
+        self.start_seconds = 0.0
         self.version = ""
         self.can: set[str] = set()
 
@@ -103,6 +112,9 @@ class _Call:
         if line.ready:
             self.is_ready, self.version = True, line.version[:_QUOTED_CHARACTERS]
             self.can.update(line.can)
+            self.start_seconds = 0
+        elif line.start_s is not None:
+            self.start_seconds = line.start_s
         else:
             take(line)
 
@@ -133,11 +145,11 @@ class AdapterUsers:
         async with self._stack as stack:
             for site, machine in enumerate(machines):
                 await stack.enter_async_context(self._running(machine, "serve", site, _refuse))
-            await self._until_ready(_START_SECONDS, 'did not print {"ready":true}')
+            await self._until_ready(_START_SECONDS, 'did not print {"ready":true}', _ASK_FOR_TIME)
             self.version = self._calls[machines[0]].version
             devices = self._hosts.devices
             await stack.enter_async_context(self._running(devices, "drive", users, self._note))
-            await self._ping(_START_SECONDS)
+            await self._ping(_START_SECONDS, _ASK_FOR_TIME)
             self._require_abilities(self._calls[devices])
             stack.callback(asyncio.create_task(self._keep_pinging()).cancel)
             try:
@@ -236,33 +248,39 @@ class AdapterUsers:
             raise ValueError(f"shown must be one of {', '.join(_SHOWN)}")
 
     async def _keep_pinging(self) -> None:
+        starvation = Starvation([*self._hosts.machines, self._hosts.devices])
         try:
             while True:
                 await asyncio.sleep(_PING_SECONDS)
+                if self._stage.recorder.is_started:
+                    await asyncio.to_thread(starvation.require_none)
                 await self._ping(_ANSWER_SECONDS)
-        except StrategyFailed as error:
+        except (StrategyFailed, FellBehind) as error:
             self._stage.fail(error)
 
-    async def _ping(self, seconds: float) -> None:
+    async def _ping(self, seconds: float, advice: str = _FLUSH) -> None:
         async with self._pinging:
             driver = self._calls[self._hosts.devices]
             driver.is_ready = False
             driver.send(do="ping")
-            await self._until_ready(seconds, 'did not answer a ping with {"ready":true}')
+            await self._until_ready(seconds, 'did not answer a ping with {"ready":true}', advice)
 
-    async def _until_ready(self, seconds: float, otherwise: str) -> None:
+    async def _until_ready(self, seconds: float, otherwise: str, advice: str) -> None:
         """Wait for all processes. Counting the polls keeps our own stall from being blamed."""
-        for _ in range(round(seconds / _POLL_SECONDS)):
+        polls = 0
+        while (polls := polls + 1) * _POLL_SECONDS <= seconds:
             await asyncio.sleep(_POLL_SECONDS)
             for reader in filter(asyncio.Task.done, self._readers):
                 reader.result()
             for call in self._calls.values():
                 if (status := call.process.returncode) is not None:
                     raise call.failure(f"exited with the status {status}")
+                # A server may wait for the others, so the time that one asks for holds for all.
+                seconds = seconds if call.is_ready else max(seconds, call.start_seconds)
             if all(call.is_ready for call in self._calls.values()):
                 return
         late = next(call for call in self._calls.values() if not call.is_ready)
-        raise late.failure(f"{otherwise} within {seconds:g} s; does it flush its output?")
+        raise late.failure(f"{otherwise} within {seconds:g} s; {advice}")
 
 
 def _facts(experiment: Experiment, schedule: Schedule) -> str:
@@ -277,4 +295,4 @@ def _facts(experiment: Experiment, schedule: Schedule) -> str:
 
 
 def _refuse(_line: _Line) -> None:
-    raise ValueError('a server prints only {"ready":true}')
+    raise ValueError('a server prints only {"start_s":N} and {"ready":true}')

@@ -253,6 +253,16 @@ class Machine:
         counters = Path(f"/proc/{self._init}/net/dev").read_text().partition("eth0:")[2].split()
         return Traffic(int(counters[0]), int(counters[8]))
 
+    def waits_for_cpu(self) -> dict[int, float]:
+        """Return {thread: the seconds that it has waited for a CPU}, if the kernel counts them."""
+        waits = {}
+        for process in Path(f"/proc/{self._init}/root/proc").iterdir():
+            with contextlib.suppress(OSError):  # It has ended meanwhile.
+                for thread in (process / "task").iterdir() if process.name.isdigit() else ():
+                    _running_ns, waiting_ns, _turns = (thread / "schedstat").read_text().split()
+                    waits[int(thread.name)] = int(waiting_ns) / 1e9
+        return waits
+
     def program(self, *words: str) -> list[str]:
         """Like `command`, for a program that keeps the caller's environment."""
         enter = ["nsenter", f"--target={self._init}", *_NAMESPACES]

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from math import nan
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+from math import log, nan
 from typing import Final
 
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
+from presence_actors.cli.quantities import parse_count, parse_rate, parse_share
+from presence_actors.config import parse_duration
+from presence_actors.errors import ConfigError
 from presence_actors.lab.experiments.report.figures import (
     GRID,
     INK,
@@ -41,6 +47,17 @@ _SPREAD: Final = 0.72
 _MARKER: Final = 0.085
 _CHARACTER: Final = 0.08
 _MARGINS: Final = 0.85
+#: If the largest value is so many times the smallest, the axis is logarithmic.
+_LOGARITHMIC: Final = 100
+#: The least distance of two labels, where evenly spaced values have 1.
+_LABELS_APART: Final = 0.45
+#: The first of these that reads all values counts. A duration comes before `5m` for 5 million.
+_READERS: Final = (
+    parse_duration,
+    parse_count,
+    parse_share,
+    partial(parse_rate, default_period="min"),
+)
 #: By the word before the swept value in the line of a fault.
 _IN_A_LINE: Final = {
     "for": "Length of the fault",
@@ -78,8 +95,31 @@ def _axis_label(name: str) -> str:
     return _IN_A_LINE.get(before.strip().rpartition(" ")[2], "Time of the event")
 
 
-def _value_axis(axes: Axes, values: Sequence[str], name: str) -> None:
-    axes.set_xticks(range(len(values)), values)
+def _numbers(values: Sequence[str]) -> list[float] | None:
+    """Return the size of each value, if they are quantities of one kind and all differ."""
+    for read in _READERS:
+        with suppress(ConfigError):
+            if len(set(numbers := [read("", value) for value in values])) == len(values) > 1:
+                return numbers
+    return None
+
+
+def _places(values: Sequence[str]) -> tuple[list[float], bool]:
+    """Return the values' places from 0 to their last index, and whether that is logarithmic."""
+    if (numbers := _numbers(values)) is None:
+        return [*range(len(values))], False
+    if is_logarithmic := 0 < _LOGARITHMIC * min(numbers) <= max(numbers):
+        numbers = [*map(log, numbers)]
+    low, high = min(numbers), max(numbers)
+    return [(len(values) - 1) * (one - low) / (high - low) for one in numbers], is_logarithmic
+
+
+def _value_axis(axes: Axes, values: Sequence[str], places: Sequence[float], name: str) -> None:
+    labels: dict[float, str] = {}
+    for place, value in sorted(zip(places, values, strict=True)):
+        if all(place - other >= _LABELS_APART for other in labels):
+            labels[place] = value
+    axes.set_xticks(places, [labels.get(place, "") for place in places])
     axes.set(xlim=(-0.5, len(values) - 0.5), xlabel=name)
 
 
@@ -87,7 +127,7 @@ def _grid(
     values: Sequence[str], axis: str, outcomes: _Outcomes, styles: Mapping[str, Style]
 ) -> Panel:
     def draw(axes: Axes) -> None:
-        _value_axis(axes, values, axis)
+        _value_axis(axes, values, range(len(values)), axis)
         axes.set(ylim=(len(styles) - 0.5, -0.5), frame_on=False)
         axes.set_yticks(range(len(styles)), styles, color=INK)
         for y, label in enumerate(styles):
@@ -132,22 +172,25 @@ def _lines(
     estimates = {label: _estimates(key, values, outcomes[label]) for label in styles}
     highs = [found.high for some in estimates.values() for found in some if found]
     top = max([1, *highs])
+    places, is_logarithmic = _places(values)
+    room = min((right - left for left, right in pairwise(sorted(places))), default=1)
 
     def draw(axes: Axes) -> None:
-        _value_axis(axes, values, axis)
+        _value_axis(axes, values, places, axis + " (logarithmic)" * is_logarithmic)
         axes.set_ylim(-0.06 * top, 1.06 * top)
         count_axis(axes.yaxis)
-        for x in range(1, len(values)):
-            axes.axvline(x - 0.5, color=GRID, linewidth=0.6, zorder=0)
+        for x in places:
+            axes.axvline(x, color=GRID, linewidth=0.6, zorder=0)
         for index, (label, style) in enumerate(styles.items()):
-            shift = _SPREAD * ((index + 0.5) / len(styles) - 0.5)
-            points = [(x + shift, found) for x, found in enumerate(estimates[label])]
+            shift = room * _SPREAD * ((index + 0.5) / len(styles) - 0.5)
+            shifted = zip((x + shift for x in places), estimates[label], strict=True)
+            points = sorted(shifted, key=lambda point: point[0])
             data = [x for x, _ in points], [found.median if found else nan for _, found in points]
             axes.add_line(key_of(label, style)).set(data=data, marker="")
             axes.add_line(key_of(label, style)).set(data=data, linestyle="", zorder=3)
             if spans := [(x, found.low, found.high) for x, found in points if found]:
-                places, lows, ends = zip(*spans, strict=True)
-                axes.vlines(places, lows, ends, style.colour, linewidth=0.9)
+                at, lows, ends = zip(*spans, strict=True)
+                axes.vlines(at, lows, ends, style.colour, linewidth=0.9)
         if not highs:
             say(axes, "Nobody left during the fault.")
 

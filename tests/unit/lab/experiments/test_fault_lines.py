@@ -40,10 +40,16 @@ def test_lines_give_faults(text, expected):
         ("At 1 m:  Power off  B for 30 s", "60s power-off b for 30s"),
         ("1.5s cut a,b→c", "1500ms cut a b -> c"),
         ("5s loss 20 % a|b", "5s loss 0.2 a | b"),
+        ("1m 5s cut a for 1m 30s", "65s cut a for 90s"),
+        ("5s delay 1 s 500 ms a for 1 h 2 min", "5s delay 1500ms a for 62m"),
     ],
 )
 def test_a_line_is_read_as_people_write_it(text, plain):
     assert read_faults((text,), 3) == read_faults((plain,), 3)
+
+
+def test_a_letter_after_a_share_is_a_site_and_no_unit():
+    assert faults("5s loss 0.5 d -> a", sites=4) == [("loss", 5, None, "da")]
 
 
 def test_a_cut_hides_a_delay_whichever_began_first():

@@ -35,6 +35,7 @@ def test_every_field_has_a_parameter_whose_default_reads_back():
     ("name", "texts", "value"),
     [
         ("users", ["100000", "100,000", "100_000", "100 000", "100K", "0.1M"], 100_000),
+        ("users", ["1,500", "1500"], 1_500),
         ("loss", ["5%", "5 %", "0.05", ".05"], 0.05),
         ("actions", ["0.5", "0.5/min", "30/h", "30 / H"], 0.5),
         ("skew", ["1.5s", "1500ms", "1.5 S"], 1_500),
@@ -59,7 +60,10 @@ def test_values_are_read_as_people_write_them(name, texts, value):
         ("actions", "0,5", "must be a rate"),
         ("duration", "30s,60", "with its unit"),
         ("users", "2.5", "whole number"),
+        ("users", "100,200", "write 100200 or '100, 200'"),
+        ("users", "10,100,200", "a number or a list; write .* or '10, 100, 200'"),
         ("loss", "20", "such as 20%"),
+        ("loss", "0.1, 0.5, 1%", "give each value its unit"),
         ("actions", "nan", "must be a rate"),
         ("seed", "-1", "whole number"),
         ("strategies", ["redis"], "ours-goodbye, gossip, gossip-marked, ttl, lww"),
@@ -121,6 +125,9 @@ def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
         ('topology = "halves"\nstrategies = ["ours", "phi.py"]', "line 2: .*on the command line"),
         ('topology = "halves"\n[a]\nstrategy = "lww, x=./p.py:f"', "line 3: .*on the command line"),
         ('topology = "halves"\n[settings]\nusers = 5', "line 3: users = .*is not a setting"),
+        ('faults = "5s loss 0.1, 0.5, 1% a | b"', "line 1: .*give each value its unit"),
+        ('topology = "halves"\nusers = "100,200"', "line 2: .*a number or a list"),
+        ("[settings]\ngrace_connection = [5, 15]", "line 2: .*no unit; write 5s, or 5ms"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_line(tmp_path, text, message):
@@ -159,6 +166,19 @@ def test_the_examples_are_experiments():
             "faults",
             [(f"5s cut a for {span}", "20s cut b for 1s") for span in ("2s", "4s")],
         ),
+        (
+            'faults = "5s cut a for 5 s, 1m 30s"',
+            "5s cut a for …",
+            "faults",
+            [("5s cut a for 5s",), ("5s cut a for 1m30s",)],
+        ),
+        (
+            'faults = "5s loss 0.1, 0.5 d"',
+            "5s loss … d",
+            "faults",
+            [("5s loss 0.1 d",), ("5s loss 0.5 d",)],
+        ),
+        ('topology = "lossy"\nloss = "0, 1%"', "loss", "loss", [0, 0.01]),
     ],
 )
 def test_a_list_sweeps_a_value_and_one_line_repeats_that(tmp_path, text, name, field, values):
@@ -178,3 +198,9 @@ def test_the_line_repeats_a_run_with_the_arguments_and_variables_of_an_adapter(m
         "RIVAL_TTL_S=7 presence experiment halves --on sim --seed 0 --strategies ours "
         "--systems 'slow=./fence.mjs --lease 65s'"
     )
+
+
+def test_a_setting_without_a_unit_is_in_milliseconds_where_that_is_plausible():
+    knobs = ["lease=9000", "flush=5", "grace_connection_ms=5"]
+    expected = {"lease_ms": 9_000, "flush_ms": 5, "grace_connection_ms": 5}
+    assert read_flags({}, knobs) == {"settings": expected}

@@ -1,6 +1,7 @@
 """The tables of a comparison and of a sweep: in files, on the terminal, and in a sweep's plot."""
 
 import csv
+import re
 
 import pytest
 from matplotlib.figure import Figure
@@ -8,11 +9,13 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from presence_actors.lab.experiments.command import printing
+from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.sweep_page import write_sweep
 from presence_actors.lab.experiments.report.sweep_plot import sweep_plot
 from presence_actors.lab.experiments.report.tables import markdown_table, runs_csv
 from presence_actors.lab.experiments.results import Sweep
+from presence_actors.lab.experiments.runner import trials_of
 from tests.reports import GOLDEN, GOLDEN_V5, with_measures
 
 V5 = read_report(GOLDEN_V5)
@@ -72,16 +75,46 @@ def test_the_page_of_a_sweep_links_the_report_of_each_value(tmp_path):
     assert (tmp_path / "sweep.csv").read_text().splitlines()[1].startswith("9/min,timeout-30s,0,7,")
 
 
-def test_the_plot_of_a_sweep_keeps_the_order_and_shows_a_rare_wrong_action():
+def test_the_grid_of_a_sweep_keeps_the_order_and_shows_a_rare_wrong_action():
     grid, wrong, _ = axes = Figure().subplots(3)
     for panel, one in zip(sweep_plot(SWEEP).panels, axes, strict=True):
         panel.draw(one)
 
-    assert [tick.get_text() for tick in wrong.get_xticklabels()] == ["9/min", "1/min"]
+    assert [tick.get_text() for tick in grid.get_xticklabels()] == ["9/min", "1/min"]
     assert [text.get_text() for text in grid.texts] == ["8", "0-2", "0", "0"]
-    zeros = [line.get_xydata()[1] for line in wrong.lines if line.get_linestyle() == "None"]
+    zeros = [line.get_xydata()[0] for line in wrong.lines if line.get_linestyle() == "None"]
     assert [y for _, y in zeros] == [0, 0]
-    assert zeros[0][0] < 1 < zeros[1][0]
+    assert zeros[0][0] < 0 < zeros[1][0]
+
+
+@pytest.mark.parametrize(
+    ("values", "places", "label"),
+    [
+        (["6s", "14s", "20s", "36s"], [0, 0.8, 1.4, 3], "Value"),
+        (["1m", "0", "15s"], [2, 0, 0.5], "Value"),
+        (["0.1", "0.2", "0.5"], [0, 0.5, 2], "Value"),
+        (["10", "100", "100k"], [0, 0.5, 2], "Value (logarithmic)"),
+        (["ray", "sim"], [0, 1], "Value"),
+    ],
+)
+def test_the_lines_of_a_sweep_have_their_values_to_scale(values, places, label):
+    axes = Figure().subplots()
+    sweep_plot(Sweep("value", dict.fromkeys(values, report(0, 0, 0)), "")).panels[1].draw(axes)
+
+    assert ([*axes.get_xticks()], axes.get_xlabel()) == (pytest.approx(places), label)
+
+
+def test_a_run_that_is_repeated_adds_to_the_work_that_is_left(capsys, monkeypatch):
+    monkeypatch.setattr(printing, "_LINE_SECONDS", 0)
+    (trial,) = trials_of(Experiment(topology="halves", strategies=("ours",)))
+    progress = printing.TrialProgress([trial])
+
+    progress.finish(trial)
+    progress.repeat(trial)
+    progress.wait_for(trial)
+    progress.finish(trial)
+
+    assert re.findall(r"\d+%", capsys.readouterr().err) == ["100%", "50%", "100%"]
 
 
 def test_a_sweep_is_printed_as_one_table(printed):
