@@ -17,6 +17,7 @@ __all__ = [
     "GOLDEN_V3",
     "GOLDEN_V4",
     "GOLDEN_V5",
+    "GOLDEN_V6",
     "PLOTS",
     "quick_report",
     "with_measures",
@@ -32,6 +33,8 @@ GOLDEN_V3: Final = GOLDEN.with_name("report-v3")
 GOLDEN_V4: Final = GOLDEN.with_name("report-v4")
 #: Ours through a kill, a restart and a cut, with second devices and its history.
 GOLDEN_V5: Final = GOLDEN.with_name("report-v5")
+#: The example `chen.py` with an argument, a drawn delay beside a loss, and a site that restarts.
+GOLDEN_V6: Final = GOLDEN.with_name("report-v6")
 PLOTS: Final = (
     "beliefs",
     "agreement",

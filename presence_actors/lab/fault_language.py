@@ -12,6 +12,7 @@ import difflib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from itertools import pairwise, permutations, product
 from string import ascii_lowercase
 from typing import Final
@@ -19,7 +20,7 @@ from typing import Final
 from presence_actors.cli.quantities import parse_share, parse_span
 from presence_actors.errors import ConfigError
 
-__all__ = ["NEVER", "BadLine", "Line", "read_lines", "with_compact_amounts"]
+__all__ = ["NEVER", "BadLine", "Distribution", "Line", "read_lines", "with_compact_amounts"]
 
 NEVER: Final = 1 << 62
 
@@ -35,11 +36,21 @@ _OF_RAY: Final = ("kill-gateway", "kill-worker", "clock", "overload", "join", "d
 #: {verb with an amount: an example}.
 _AMOUNTS: Final = {"loss": "loss 20% a | b", "delay": "delay 200ms a | b", "clock": "clock -5s a"}
 _LINE: Final = re.compile(
-    r"(?:at )?(?P<at>\S+?):? (?P<verb>\S+)(?: (?P<amount>[+-]?[\d.]\S*))?(?P<sites>.*?)"
+    r"(?:at )?(?P<at>\S+?):? (?P<verb>\S+)"
+    r"(?: (?P<amount>[+-]?[\d.]\S*)(?: (?P<drawn>(?!rising|for|every|until)[a-z]{3,}))?)?"
+    r"(?P<sites>.*?)"
     r"(?P<rising> rising)?(?: for (?P<span>\S+))?(?: every (?P<every>\S+))?"
     r"(?: until (?P<until>\S+))?(?P<remove>,? then remove)?"
 )
 _FORM: Final = "must be a time, a verb and sites, as in '10s cut a | b for 30s'"
+
+
+class Distribution(StrEnum):
+    """How the delay of each frame is drawn, from its mean."""
+
+    EXPONENTIAL = "exponential"
+    #: From zero to twice the mean.
+    UNIFORM = "uniform"
 
 
 class BadLine(ConfigError):
@@ -59,6 +70,7 @@ class Line:
     verb: str
     #: A share, or milliseconds.
     amount: float
+    distribution: Distribution | None
     groups: list[list[int]]
     is_one_way: bool
     #: The start and the end of each time that the line takes effect.
@@ -151,7 +163,17 @@ def _read(index: int, text: str, letters: str) -> Line:
     if is_removed and (verb != "power-off" or every_ms or end_ms == NEVER):
         raise _refusal("a machine is removed as in 'power-off c for 30s then remove'")
     times = spans, every_ms, end_ms
-    return Line(index, text, verb, amount, groups, is_one_way, *times, is_rising, is_removed)
+    drawn = _distribution(verb, found["drawn"])
+    return Line(index, text, verb, amount, drawn, groups, is_one_way, *times, is_rising, is_removed)
+
+
+def _distribution(verb: str, text: str | None) -> Distribution | None:
+    if text and verb != "delay":
+        raise _refusal(f"{text} is no site, and only a delay has a distribution")
+    if text and text not in tuple(Distribution):
+        choice = " or ".join(Distribution)
+        raise _refusal(f"{text} is no site, and no distribution; choose {choice}")
+    return Distribution(text) if text else None
 
 
 def _amount(verb: str, text: str | None) -> float:

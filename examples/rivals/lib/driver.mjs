@@ -90,7 +90,7 @@ class Device {
   }
 
   #report(served) {
-    if (served !== this.#isServed) print({ ...this.#name, served })
+    if (served !== this.#isServed) print({ ...this.#name, site: this.#site, served })
     this.#isServed = served
   }
 }

@@ -3,22 +3,25 @@
 Each site has such an app. It *acts* when a user whom it has seen present becomes `offline` without
 a mark, and undoes that when it sees her present again. It ignores all doubt.
 
-The measures follow those for failure detectors in Chen, Toueg and Aguilera, "On the Quality of
-Service of Failure Detectors" (2002): the rate of mistakes, their duration, and the time to detect.
+`measure_detector` gives the measures of Chen, Toueg and Aguilera, "On the Quality of Service of
+Failure Detectors" (2002): the rate of mistakes, and the time to detect. It leaves out the user's
+own site, which needs no detector. `measure_app` includes it, since the app there acts too.
 """
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from statistics import fmean
 from typing import Final, TypeVar
 
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.schedule import Schedule, Status
-from presence_actors.lab.experiments.truth import Period, Span, Truth, View, overlap_ms
+from presence_actors.lab.experiments.losses import VANISHES_MS
+from presence_actors.lab.experiments.schedule import DeviceKey, Schedule, SiteFault, Status, Verb
+from presence_actors.lab.experiments.truth import Period, Span, Truth, View, overlap_ms, without
 
-__all__ = ["measure_app", "quantile"]
+__all__ = ["measure_app", "measure_detector", "quantile"]
 
 _HOUR_MS: Final = 3_600_000
 _Number = TypeVar("_Number", int, float)
@@ -65,6 +68,69 @@ def measure_app(
         "unreported_share": 100 * (1 - len(reported_s) / len(waits)) if waits else None,
     }
     return measures, [wait_ms for _, wait_ms in waits]
+
+
+def measure_detector(
+    experiment: Experiment, schedule: Schedule, truths: list[Truth], views: list[list[View]]
+) -> dict[str, float | None]:
+    """Return the measures of a failure detector during the fault, by their keys."""
+    during, stays = Span(schedule.fault_ms, experiment.fault_end_ms), _stays(schedule)
+    losses = [fault for fault in schedule.faults if fault.kind.is_loss_of_site]
+    mistakes = watched_ms = 0
+    detections_s: list[float] = []
+    for truth, sites in zip(truths, views, strict=True):
+        absences = [
+            Span(_gone_ms(one, losses), one.end_ms)
+            for one in truth.periods
+            if one.status is Status.OFFLINE
+        ]
+        leaves = [leave for leave in _leaves(truth) if leave.start_ms in range(*during)]
+        for view in sites:
+            down = [
+                Span(x.start_ms, x.end_ms or view.end_ms) for x in losses if x.site == view.site
+            ]
+            watched = without(during, [*absences, *stays[truth.user, view.site], *down])
+            watched_ms += sum(end_ms - start_ms for start_ms, end_ms in watched)
+            actions = list(_actions(view))
+            mistakes += sum(
+                _covers(watched, one.start_ms) and _is_wrong(one, truth) for one in actions
+            )
+            for leave in leaves:
+                gone_ms = _gone_ms(leave, losses)
+                acted_ms = next((at for at, undone in actions if undone > leave.start_ms), math.inf)
+                is_remote = leave.sites[0] != view.site and not _covers(down, gone_ms)
+                if is_remote and acted_ms < leave.end_ms + truth.fresh_ms:
+                    detections_s.append(max(0, acted_ms - gone_ms) / 1_000)
+    return {
+        "remote_mistake_rate": mistakes * _HOUR_MS / watched_ms if watched_ms else None,
+        "detection_s": fmean(detections_s) if detections_s else None,
+        "longest_detection_s": max(detections_s, default=None),
+    }
+
+
+def _stays(schedule: Schedule) -> dict[tuple[int, int], list[Span]]:
+    """Return {(user, site): when she had a device there}."""
+    stays: dict[tuple[int, int], list[Span]] = defaultdict(list)
+    places: dict[DeviceKey, tuple[int, int]] = {
+        (user, 0): (site, 0) for user, site in enumerate(schedule.initial) if site is not None
+    }
+    for action in schedule.actions:
+        if (place := places.pop(action.key, None)) is not None:
+            stays[action.user, place[0]].append(Span(place[1], action.at_ms))
+        if action.status is not Status.OFFLINE:
+            places[action.key] = action.site, action.at_ms
+    for (user, _), (site, since_ms) in places.items():
+        stays[user, site].append(Span(since_ms, schedule.end_ms))
+    return stays
+
+
+def _gone_ms(absence: Period, losses: Sequence[SiteFault]) -> int:
+    """Return the start of an absence, or of the loss of the site with which the user vanished."""
+    action, lost_ms = absence.action, absence.start_ms - VANISHES_MS
+    if action is None or action.verb is not Verb.CRASH:
+        return absence.start_ms
+    has_vanished = any((one.site, one.start_ms) == (action.site, lost_ms) for one in losses)
+    return lost_ms if has_vanished else absence.start_ms
 
 
 def quantile(ordered: Sequence[_Number], share: float) -> _Number | None:

@@ -146,6 +146,8 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Each is a `Strategy`, or the text of a `StrategyFile`.
     strategies: tuple[str, ...] = (Strategy.OURS, *(one for one in Strategy if not one.is_ours))
+    #: For the function of each `StrategyFile`, as `NAME=VALUE`.
+    arguments: tuple[str, ...] = ()
     #: Real systems, each as `[LABEL=]PATH [ARGUMENT...]` of its adapter.
     systems: tuple[str, ...] = ()
     #: The strategy `ttl` runs once with each of these.
@@ -226,6 +228,9 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
             _span("ttl", ttl_ms, _SPAN_MS_MIN)
         if not (self.strategies or self.systems):
             raise ConfigError("strategies", "[]", "must name at least one strategy")
+        if self.arguments and not any(map(StrategyFile.parse, self.strategies)):
+            constraint = "must go to a strategy from a file; add --strategies FILE.py"
+            raise ConfigError("arguments", "; ".join(self.arguments), constraint)
         if self.systems and self.on is Target.RAY:
             raise ConfigError("on", self.on.value, "must be hosts or sim beside a real system")
         if Strategy.TTL in self.strategies and not self.ttl_ms:

@@ -1,7 +1,7 @@
 """Turns the lines of a schedule (`lab.fault_language`) into the faults of an experiment.
 
-The named topologies are such lines too. Faults of one link may overlap. A cut then hides the
-others, and a later fault an earlier one.
+The named topologies are such lines too. Faults of one link may overlap. A loss and a delay then
+combine. A cut hides both, and a later fault an earlier one of its kind.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import groupby, pairwise, permutations
+from itertools import permutations
 from typing import Final
 
 from presence_actors.lab.experiments.schedule import Link, SiteFault, SiteFaultKind, site_name
@@ -157,17 +157,19 @@ def _faults_of(effects: list[_Effect], sites: int) -> Iterator[SiteFault]:
 
 
 def _uppermost(effects: list[_Effect]) -> Iterator[tuple[_Effect, int, int]]:
-    """Yield the spans in which each effect on one link hides the others."""
+    """Yield the spans in which no other effect on its link hides an effect."""
     waiting, active = effects[::-1], list[_Effect]()
-    pieces = []
-    for span in pairwise(sorted({at for one in effects for at in (one.start_ms, one.end_ms)})):
-        while waiting and waiting[-1].start_ms <= span[0]:
-            active.insert(0, waiting.pop())
-        if active := [one for one in active if one.end_ms > span[0]]:
-            pieces.append((max(active, key=lambda one: one.kind is SiteFaultKind.CUT), span))
-    for _, group in groupby(pieces, lambda piece: id(piece[0])):
-        same = list(group)
-        yield same[0][0], same[0][1][0], same[-1][1][1]
+    #: {the id of an effect that is not hidden: the effect, and since when}.
+    shown: dict[int, tuple[_Effect, int]] = {}
+    for at_ms in sorted({at for one in effects for at in (one.start_ms, one.end_ms)}):
+        while waiting and waiting[-1].start_ms <= at_ms:
+            active.append(waiting.pop())
+        active = [one for one in active if one.end_ms > at_ms]
+        latest = {one.kind: one for one in active}
+        cut = latest.get(SiteFaultKind.CUT)
+        upper = [cut] if cut else latest.values()
+        before, shown = shown, {id(one): shown.get(id(one), (one, at_ms)) for one in upper}
+        yield from ((*hidden, at_ms) for key, hidden in before.items() if key not in shown)
 
 
 def _fault(
@@ -180,4 +182,5 @@ def _fault(
         links=tuple(sorted(links)),
         site=site,
         amount=effect.line.amount,
+        distribution=effect.line.distribution,
     )

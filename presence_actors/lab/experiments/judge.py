@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from presence_actors.lab.experiments.acting import measure_app, quantile
+from presence_actors.lab.experiments.acting import measure_app, measure_detector, quantile
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.results import (
     PHASES,
@@ -406,7 +406,8 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunRe
     during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
     measures, waits_ms = measure_app(experiment, schedule, truths, views)
     measures |= (
-        measure_service(experiment, schedule, history)
+        measure_detector(experiment, schedule, truths, views)
+        | measure_service(experiment, schedule, history)
         | _repair(schedule, history, agreement)
         | _offlines(mistakes, marked)
         | _errors(mistakes, findings)

@@ -3,26 +3,38 @@
 A device at such a site needs the experiment's time to notice, and then moves to one that runs. So
 all systems lose and regain their devices at the same moments, whatever their own clients would do.
 A new connection is led to a running site, as a load balancer would.
+
+A system may send a device away from its site. No schedule knows where that device is, so the driver
+asks `Strays` during the run.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Final
 
 from msgspec.structs import replace
 
 from presence_actors.lab.experiments.definition import Experiment
-from presence_actors.lab.experiments.schedule import Action, SiteFault, Status, Stranded, Verb
+from presence_actors.lab.experiments.schedule import (
+    Action,
+    DeviceKey,
+    Schedule,
+    SiteFault,
+    Status,
+    Stranded,
+    Verb,
+)
 
-__all__ = ["Journey"]
+__all__ = ["VANISHES_MS", "Journey", "Strays"]
 
 #: Of the devices at a site that is killed or loses its power, this share never returns.
 _VANISHING: Final = 0.25
-_VANISHES_MS: Final = 1_000
+#: It counts as crashed so long after the loss.
+VANISHES_MS: Final = 1_000
 #: A device that has moved waits at least this long before its next action.
 _PAUSE_MS: Final = 2_000
 #: After a restart, a site gets no new connections for this long, if another can take them.
@@ -94,7 +106,7 @@ class Journey:
             return
         if stop.kind.is_loss_of_site and self._random.random() < _VANISHING:
             crash = replace(last, verb=Verb.CRASH, status=Status.OFFLINE)
-            self._drawn = deque([replace(crash, at_ms=start_ms + _VANISHES_MS)])
+            self._drawn = deque([replace(crash, at_ms=start_ms + VANISHES_MS)])
             return
         at_ms = start_ms + self._random.randint(least_ms, most_ms)
         if self._experiment.pinned or site == last.site:
@@ -106,3 +118,42 @@ class Journey:
         delay_ms = max(most_ms, at_ms - start_ms) + _PAUSE_MS
         later = (replace(one, at_ms=one.at_ms + delay_ms) for one in self._drawn)
         self._drawn = deque([replace(last, at_ms=at_ms, verb=Verb.MOVE, site=site), *later])
+
+
+class Strays:
+    """Moves the devices that a stopped site serves, although the schedule has them at another."""
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule = schedule
+        self._stops = [fault for fault in schedule.faults if fault.kind.stops_site]
+        #: Of each device, its last action, and when it last connected by an action.
+        self._last = {
+            (user, 0): (Action(0, user, Verb.SIGN_IN, site, Status.ONLINE), 0)
+            for user, site in enumerate(schedule.initial)
+            if site is not None
+        }
+        self.stranded: list[Stranded] = []
+
+    def note(self, action: Action) -> None:
+        """Take note of an action that the driver carries out."""
+        connects = action.verb in (Verb.SIGN_IN, Verb.MOVE)
+        self._last[action.key] = action, action.at_ms if connects else self._last[action.key][1]
+
+    def take_moves(self, now_ms: int, serving: Mapping[DeviceKey, int | None]) -> list[Action]:
+        """Return the moves that are due. `serving` has the site that has accepted each device."""
+        stops = {stop.site: stop for stop in self._stops if stop.holds_at(now_ms)}
+        running = [site for site in range(self._schedule.layout.sites) if site not in stops]
+        moves = []
+        for key, site in serving.items() if stops and running else ():
+            if (stop := stops.get(site)) is None or key not in self._last:
+                continue
+            last, connected_ms = self._last[key]
+            if last.site == site or last.status is Status.OFFLINE or connected_ms > stop.start_ms:
+                continue
+            random = Random(f"{self._schedule.seed}/{key}/{stop.start_ms}")
+            if now_ms >= stop.start_ms + random.randint(*self._schedule.notice_ms):
+                refuge = last.site if last.site in running else random.choice(running)
+                moves.append(replace(last, at_ms=now_ms, verb=Verb.MOVE, site=refuge))
+                self._last[key] = last, now_ms
+                self.stranded.append(Stranded(stop.start_ms, now_ms, *key))
+        return moves

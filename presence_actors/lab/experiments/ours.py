@@ -164,7 +164,8 @@ class Recorder:
         #: By site and user.
         self._shown = {site: [Status.DOUBT] * len(self._initial) for site in schedule.watched_sites}
         self._closed: set[int] = set()
-        self._served: set[DeviceKey] = set()
+        #: {a device that is served: by which site, if that is known}.
+        self.serving: dict[DeviceKey, int | None] = {}
         #: The (site, user) whose app has seen her present, and has not acted since.
         self._present: set[tuple[int, int]] = set()
         self.is_started = False
@@ -188,7 +189,9 @@ class Recorder:
             for user, shown in enumerate(users)
             if shown is not self._initial[user]
         ]
-        self.service += [Served(0, *key, is_served=True) for key in sorted(self._served)]
+        self.service += [
+            Served(0, *key, is_served=True, site=self.serving[key]) for key in sorted(self.serving)
+        ]
 
     def close(self, at_ms: int, site: int) -> None:
         """End the watcher of a lost site. Until `open`, the site can tell nothing."""
@@ -225,8 +228,11 @@ class Recorder:
         for frame in statuses.values():
             self.note(at_ms, site, frame)
 
-    def note_served(self, at_ms: int, key: DeviceKey, *, is_served: bool) -> None:
-        """Record that a server has accepted a device, or that the device has lost it."""
-        (self._served.add if is_served else self._served.discard)(key)
+    def note_served(self, at_ms: int, key: DeviceKey, site: int | None, *, is_served: bool) -> None:
+        """Record that the server of a site has accepted a device, or the device has lost it."""
+        if is_served:
+            self.serving[key] = site
+        else:
+            self.serving.pop(key, None)
         if self.is_started:
-            self.service.append(Served(at_ms, *key, is_served))
+            self.service.append(Served(at_ms, *key, is_served, self.serving.get(key)))

@@ -16,11 +16,14 @@ import traceback
 from collections.abc import Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Final
 
-from presence_actors.errors import UsageError
+from presence_actors.cli.quantities import parse_share
+from presence_actors.config import parse_duration
+from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import Experiment, Strategy, StrategyFile
 from presence_actors.lab.experiments.schedule import History, Progress, Schedule, StrategyFailed
 from presence_actors.lab.experiments.strategies import play_model
@@ -64,7 +67,8 @@ class OwnStrategy:
             StrategyFailed: The file's code raised an exception, or broke the interface.
         """
         try:
-            return play_model(self._start, experiment, schedule, progress)
+            start = partial(self._start, experiment.arguments)
+            return play_model(start, experiment, schedule, progress)
         except (Exception, SystemExit) as error:
             if isinstance(error, SystemExit) and error.code == _TERMINATED:
                 raise
@@ -76,7 +80,7 @@ class OwnStrategy:
             text = f"{type(error).__name__}: {error}".removesuffix(": ")
             raise StrategyFailed(text, calls[-_CALLS_MAX:]) from error
 
-    def _start(self, world: ModelWorld) -> Sequence[Site]:
+    def _start(self, arguments: Sequence[str], world: ModelWorld) -> Sequence[Site]:
         path, function = Path(self.file.path).expanduser().resolve(), self.file.function
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
@@ -89,11 +93,25 @@ class OwnStrategy:
         exec(code, vars(module))  # noqa: S102  # the user named the file on the command line
         if not callable(start := getattr(module, function, None)):
             raise TypeError(f"{self.file.path} has no function {function}(world)")
-        sites = start(world)
+        given = (argument.split("=") for argument in arguments)
+        sites = start(world, **{name: _value_of(text) for name, text in given})
         are_sites = isinstance(sites, Sequence) and all(isinstance(one, Site) for one in sites)
         if not (are_sites and [site.number for site in sites] == list(world.sites)):
             raise TypeError(f"{function} must return a list with a Site for each of world.sites")
         return list(sites)
+
+
+def _value_of(text: str) -> object:
+    """Return a number, a time in milliseconds, a percentage as a share, or else the text.
+
+    >>> [_value_of(text) for text in ("8", "0.5", "1.5s", "20%", "nan")]
+    [8, 0.5, 1500, 0.2, 'nan']
+    """
+    if re.match(r"-?[\d.]", text):
+        for read in (int, float, partial(parse_duration, ""), partial(parse_share, "")):
+            with suppress(ValueError, ConfigError):
+                return read(text)
+    return text
 
 
 def own_strategies(experiment: Experiment) -> list[OwnStrategy]:

@@ -5,8 +5,9 @@ all earlier versions must still open. Version 1 has no strategy `gossip-marked`,
 and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from files, no failures
 and no trace. Version 3 has no real systems and no `APP_MEASURES`, and its `longest_ghost_s` counts
 from the leave. Version 4 has no `SERVICE_MEASURES`, no `waits_ms` and only five `APP_MEASURES`,
-which leave out a user's leave at a site that had acted wrongly on her. A report of any version may
-lack `right_share`, which `read_report` then derives.
+which leave out a user's leave at a site that had acted wrongly on her. Version 5 has no
+`DETECTOR_MEASURES`, no two faults on one link, and a verdict for every strategy. A report of any
+version may lack `right_share`, which `read_report` then derives.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from presence_actors.lab.experiments.schedule import (
 
 __all__ = [
     "APP_MEASURES",
+    "DETECTOR_MEASURES",
     "MEASURES",
     "OFFLINE_COUNTS",
     "PHASES",
@@ -51,13 +53,14 @@ __all__ = [
     "TraceFacts",
     "Verdict",
     "estimate",
+    "has_promise",
     "ranked",
     "right_share",
     "says_too_little",
 ]
 
 
-REPORT_VERSION: Final = 5
+REPORT_VERSION: Final = 6
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
@@ -101,7 +104,7 @@ APP_MEASURES: Final = {
         "They stand for", "s", "The mean time until a wrong action was undone, or the user left"
     ),
     "mistake_rate": Measure(
-        "Mistakes per hour",
+        "Wrong actions per hour",
         "",
         "Wrong actions for each hour in which one site watched one present user, from the fault on",
     ),
@@ -127,6 +130,20 @@ APP_MEASURES: Final = {
         "returned or the run ended",
     ),
 }
+DETECTOR_MEASURES: Final = {
+    "remote_mistake_rate": Measure(
+        "Mistakes per hour",
+        "",
+        "Wrong actions for each hour of the fault in which one site watched one user at another",
+    ),
+    "detection_s": Measure(
+        "Detection",
+        "s",
+        "The mean time from a leave, or from the loss of the site with which the user vanished, "
+        "until another site reported it",
+    ),
+    "longest_detection_s": Measure("Slowest detection", "s", "The longest such time"),
+}
 SERVICE_MEASURES: Final = {
     "logins": Measure("Logins", "", "The sign-ins during the fault"),
     "served_share": Measure(
@@ -138,6 +155,7 @@ SERVICE_MEASURES: Final = {
 }
 MEASURES: Final = (
     APP_MEASURES
+    | DETECTOR_MEASURES
     | SERVICE_MEASURES
     | {
         "agree_s": Measure(
@@ -247,7 +265,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True):
     """The judgement and the measures of one strategy under one seed."""
 
     seed: int
-    verdict: Verdict
+    #: None in an outcome without a verdict.
+    verdict: Verdict | None
     findings: list[Finding]
     #: The false offlines with a mark, which leave the verdict alone. None in version 1.
     marked_findings: list[Finding] | None = None
@@ -280,6 +299,11 @@ class Estimate(msgspec.Struct, frozen=True, kw_only=True):
     runs: int
 
 
+def has_promise(strategy: Strategy | None) -> bool:
+    """Return whether it gets a verdict. The rules state our promise, which no other has made."""
+    return strategy in (Strategy.OURS, Strategy.OURS_QUICK)
+
+
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """All runs of one strategy with one set of parameters."""
 
@@ -291,16 +315,16 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     description: str
     #: Models run in virtual time, wherever ours runs.
     on: Target
-    #: Invalid if any run is; otherwise unknown if all are. Shown only for ours.
-    verdict: Verdict
+    #: Invalid if any run is; otherwise unknown if all are. None unless `has_promise`.
+    verdict: Verdict | None
     #: By the keys of `MEASURES`. None if no run had a value.
     estimates: dict[str, Estimate | None]
     runs: list[RunResult]
 
     @property
     def shown_verdict(self) -> Verdict | None:
-        """The verdict of ours. The rules state our promise, which no other has made."""
-        return self.verdict if self.strategy in (Strategy.OURS, Strategy.OURS_QUICK) else None
+        """The verdict, without the one that a report before version 6 has for a rival."""
+        return self.verdict if has_promise(self.strategy) else None
 
     def median(self, key: str) -> float | None:
         """Return the median of a measure, if there is one."""

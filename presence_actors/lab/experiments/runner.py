@@ -31,6 +31,7 @@ from presence_actors.lab.experiments.results import (
     RunResult,
     Verdict,
     estimate,
+    has_promise,
 )
 from presence_actors.lab.experiments.schedule import (
     History,
@@ -209,7 +210,7 @@ def _outcome(finished: list[Finished]) -> Outcome | Failure:
         if isinstance(one.run, Failure):
             return one.run
         runs.append(one.run)
-    version = finished[0].version
+    version, runs = finished[0].version, _as_reported(runs, contender.strategy)
     return Outcome(
         label=contender.label,
         strategy=contender.strategy,
@@ -221,9 +222,18 @@ def _outcome(finished: list[Finished]) -> Outcome | Failure:
     )
 
 
-def _verdict(runs: list[RunResult]) -> Verdict:
-    verdicts = {run.verdict for run in runs}
-    return next(one for one in (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN) if one in verdicts)
+def _as_reported(runs: list[RunResult], strategy: Strategy | None) -> list[RunResult]:
+    if has_promise(strategy):
+        return runs
+    return [msgspec.structs.replace(run, verdict=None) for run in runs]
+
+
+def _verdict(runs: list[RunResult]) -> Verdict | None:
+    verdicts, order = (
+        {run.verdict for run in runs},
+        (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN),
+    )
+    return next((one for one in order if one in verdicts), None)
 
 
 def _estimates(runs: list[RunResult]) -> dict[str, Estimate | None]:
@@ -236,6 +246,7 @@ def judged_again(
     """Return an outcome as today's judge sees its histories, by the rules of `experiment`."""
     first, *others = (judge(experiment, one.schedule, one.history) for one in recordings)
     runs = [first, *(msgspec.structs.replace(run, series=None) for run in others)]
+    runs = _as_reported(runs, outcome.strategy)
     return msgspec.structs.replace(
         outcome, verdict=_verdict(runs), estimates=_estimates(runs), runs=runs
     )

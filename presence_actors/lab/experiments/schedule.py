@@ -7,14 +7,16 @@ which the initial users are connected and every watcher shows them. Sites and us
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum, StrEnum
+from random import Random
 from string import ascii_lowercase
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from presence_actors.errors import Unavailable
+from presence_actors.lab.fault_language import Distribution
 
 __all__ = [
     "PLAYING",
@@ -25,6 +27,7 @@ __all__ = [
     "FellBehind",
     "Form",
     "History",
+    "Impairment",
     "Layout",
     "Link",
     "Progress",
@@ -36,6 +39,7 @@ __all__ = [
     "Stranded",
     "StrategyFailed",
     "Verb",
+    "impairments",
     "site_name",
     "user_name",
     "watched_sites",
@@ -138,7 +142,7 @@ class SiteFaultKind(StrEnum):
 
 
 class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One impairment, for one span of time. No two faults affect a link, or a site, at once."""
+    """One impairment, for one span of time. Only a loss and a delay affect one link at once."""
 
     kind: SiteFaultKind
     start_ms: int
@@ -147,6 +151,55 @@ class SiteFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     links: tuple[Link, ...] = ()
     site: int | None = None
     amount: float = 0
+    #: Only of a delay, whose mean `amount` then is.
+    distribution: Distribution | None = None
+
+    def holds_at(self, at_ms: int) -> bool:
+        """Return whether the fault has begun and not ended."""
+        return self.start_ms <= at_ms and (self.end_ms is None or at_ms < self.end_ms)
+
+
+class Impairment(NamedTuple):
+    """What all faults together do to one direction of a link."""
+
+    loss: float | None = None
+    delay_ms: float = 0
+    distribution: Distribution | None = None
+    is_cut: bool = False
+
+    def draw_delay_ms(self, random: Random) -> float | None:
+        """Return the delay of one frame, or None if it is lost."""
+        if self.is_cut or (self.loss is not None and random.random() < self.loss):
+            return None
+        match self.distribution:
+            case Distribution.EXPONENTIAL:
+                return self.delay_ms * random.expovariate(1)
+            case Distribution.UNIFORM:
+                return random.uniform(0, 2 * self.delay_ms)
+            case None:
+                return self.delay_ms
+
+
+_Link = TypeVar("_Link")
+
+
+def impairments(
+    faults: Iterable[SiteFault], links_of: Callable[[SiteFault], Iterable[_Link]]
+) -> dict[_Link, Impairment]:
+    """Combine faults that hold at once. `links_of` names a fault's links in a driver's terms."""
+    found: dict[_Link, Impairment] = {}
+    for fault in faults:
+        for link in links_of(fault):
+            before = found.get(link, Impairment())
+            if fault.kind is SiteFaultKind.LOSS:
+                found[link] = before._replace(loss=fault.amount)
+            elif fault.kind is SiteFaultKind.DELAY:
+                found[link] = before._replace(
+                    delay_ms=fault.amount, distribution=fault.distribution
+                )
+            else:
+                found[link] = before._replace(is_cut=True)
+    return found
 
 
 class Verb(StrEnum):
@@ -215,6 +268,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     stranded: tuple[Stranded, ...] = ()
     #: Whether a device stays at a site that sends it away. Otherwise it tries one after the other.
     pinned: bool = False
+    #: The least and the most time that a device takes to notice that its site has stopped.
+    notice_ms: tuple[int, int] = (0, 0)
 
     @property
     def watched_sites(self) -> list[int]:
@@ -279,6 +334,8 @@ class Served(msgspec.Struct, frozen=True, array_like=True, gc=False):
     user: int
     device: int
     is_served: bool
+    #: The site that has accepted it, if the system says so.
+    site: int | None = None
 
 
 class History(msgspec.Struct, frozen=True, kw_only=True):
@@ -300,6 +357,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     service: list[Served] | None = None
     #: Only of ours: how long it promises to wait for a device that has lost its server.
     patience_ms: int | None = None
+    #: Beyond those of the schedule: the devices that had been sent to a site that then stopped.
+    stranded: tuple[Stranded, ...] = ()
 
 
 class FellBehind(Unavailable):

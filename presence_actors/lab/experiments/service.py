@@ -31,7 +31,7 @@ def measure_service(
     during, fresh_ms = Span(schedule.fault_ms, experiment.fault_end_ms), experiment.fresh_ms
     logins: list[bool] = []
     unserved_ms: dict[DeviceKey, int] = defaultdict(int)
-    for key, visit, gaps in _visits(schedule, history.service):
+    for key, visit, gaps in _visits(schedule, history):
         if overlap_ms(visit, during):
             unserved_ms[key] += sum(overlap_ms(gap, during) for gap in gaps)
         first = Span(visit.start_ms, visit.start_ms + fresh_ms)
@@ -54,12 +54,13 @@ def held_back(
     """
     if history.patience_ms is None:
         return {}
-    spans = [(one.key, one.start_ms + history.patience_ms, one.end_ms) for one in schedule.stranded]
+    stranded = (*schedule.stranded, *history.stranded)
+    spans = [(one.key, one.start_ms + history.patience_ms, one.end_ms) for one in stranded]
     if experiment.pinned and history.service is not None:
         first_ms, last_ms = schedule.fault_ms, schedule.heal_ms or schedule.end_ms
         spans += [
             (key, max(gap.start_ms, first_ms) + experiment.fresh_ms, min(gap.end_ms, last_ms))
-            for key, _, gaps in _visits(schedule, history.service)
+            for key, _, gaps in _visits(schedule, history)
             for gap in gaps
         ]
     found: dict[DeviceKey, list[Span]] = {}
@@ -69,16 +70,21 @@ def held_back(
     return found
 
 
-def _visits(
-    schedule: Schedule, service: list[Served]
-) -> Iterator[tuple[DeviceKey, Span, list[Span]]]:
+def _visits(schedule: Schedule, history: History) -> Iterator[tuple[DeviceKey, Span, list[Span]]]:
     """Yield each time that a device was present, with the parts in which it had no service."""
     reports: dict[DeviceKey, list[Served]] = defaultdict(list)
-    for one in service:
+    for one in history.service or ():
         reports[one.user, one.device].append(one)
     stranded: dict[DeviceKey, list[Span]] = defaultdict(list)
-    for lost in schedule.stranded:
+    for lost in (*schedule.stranded, *history.stranded):
         stranded[lost.key].append(Span(lost.start_ms, lost.end_ms))
+    stops = {(fault.site, fault.start_ms) for fault in schedule.faults}
+
+    def stranded_after(report: Served) -> list[Span]:
+        # The schedule also strands a device that its site has sent to one that runs.
+        spans = stranded[report.user, report.device]
+        return [one for one in spans if report.site is None or (report.site, one.start_ms) in stops]
+
     for key, visit in _presences(schedule):
         own = [one for one in reports[key] if one.at_ms in range(*visit)]
         ends = [*(one.at_ms for one in own[1:]), visit.end_ms]
@@ -86,7 +92,7 @@ def _visits(
             part
             for one, end_ms in zip(own, ends, strict=False)
             if one.is_served
-            for part in without(Span(one.at_ms, end_ms), stranded[key])
+            for part in without(Span(one.at_ms, end_ms), stranded_after(one))
         ]
         yield key, visit, without(visit, served)
 

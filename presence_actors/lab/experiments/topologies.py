@@ -15,7 +15,7 @@ from typing import Final
 
 from presence_actors.cli.quantities import span_text
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.lab.experiments.definition import CUSTOM, Experiment
+from presence_actors.lab.experiments.definition import CUSTOM, Experiment, Strategy
 from presence_actors.lab.experiments.fault_lines import SITES_MAX, read_faults, sites_named
 from presence_actors.lab.experiments.schedule import (
     Form,
@@ -182,7 +182,7 @@ def _lost(kind: SiteFaultKind, experiment: Experiment, sites: str) -> list[str]:
     return [_line(experiment.warm_up_ms, f"{kind} {sites[-1]}")]
 
 
-#: Here the sites are the machines of one cluster. A model has none to lose.
+#: Here the sites are the machines of one cluster.
 LOSSES: Final = {
     kind.value: Topology(kind.value, description, 3, partial(_lost, kind), Form.MACHINES)
     for kind, description in (
@@ -232,6 +232,18 @@ def _sites_of(experiment: Experiment) -> int:
     return sites
 
 
+def _require_models_fit(experiment: Experiment) -> None:
+    models = set(experiment.strategies) - set(experiment.ours)
+    stops = [fault for fault in faults_of(experiment) if fault.kind.stops_site]
+    if models and any(fault.kind is SiteFaultKind.PAUSE for fault in stops):
+        constraint = "must be ours or none if a site pauses, since a model has no machine"
+    elif models & set(Strategy) and any(fault.end_ms for fault in stops):
+        constraint = "must be ours or files if a site restarts, since no built-in model can"
+    else:
+        return
+    raise ConfigError("strategies", ",".join(experiment.strategies), constraint)
+
+
 def layout_of(experiment: Experiment) -> Layout:
     """Return the servers that an experiment runs on.
 
@@ -249,9 +261,7 @@ def layout_of(experiment: Experiment) -> Layout:
     if zones and sites % zones:
         raise ConfigError("zones", zones, f"must divide the number of sites, which is {sites}")
     has_stops = any(kind.stops_site for kind in kinds)
-    if has_stops and set(experiment.strategies) - set(experiment.ours):
-        constraint = "must be ours or none if a site stops, since a model has no machine"
-        raise ConfigError("strategies", ",".join(experiment.strategies), constraint)
+    _require_models_fit(experiment)
     if zones or has_stops:
         is_one = experiment.one_zone or form is Form.MACHINES
         return Layout(sites=sites, form=Form.MACHINES, zones=zones or (1 if is_one else sites))

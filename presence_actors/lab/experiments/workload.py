@@ -81,6 +81,7 @@ def draw_schedule(experiment: Experiment, seed: int, excerpt: Excerpt | None = N
         actions=tuple(sorted(actions, key=lambda action: (action.at_ms, action.user))),
         stranded=tuple(one for journey in journeys for one in journey.stranded),
         pinned=experiment.pinned,
+        notice_ms=experiment.notice_ms,
     )
 
 

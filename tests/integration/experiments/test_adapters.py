@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
@@ -25,6 +26,7 @@ from presence_actors.lab.experiments.schedule import (
     Action,
     FellBehind,
     Status,
+    Stranded,
     StrategyFailed,
     Verb,
 )
@@ -204,6 +206,16 @@ def test_service_is_measured_for_each_device(script):
     assert measure_service(experiment, schedule, history) == expected
 
 
+def test_a_device_notices_the_loss_of_the_site_that_it_was_sent_to(script, tmp_path):
+    elsewhere = """echo '{"user":0,"site":2,"served":true}'"""
+    noting = f'echo "$line" >> {tmp_path}/orders; {showing("online")}; {elsewhere}'
+    experiment = short("1s power-off c", notice_ms=(1_000, 1_000))
+    _, history = play(script("fencing", SERVE, driver(noting, can=["service"])), experiment)
+    orders = map(json.loads, (tmp_path / "orders").read_text().splitlines())
+    assert [(one["do"], one["site"]) for one in orders] == [("sign-in", 0), ("move", 0)]
+    assert history.stranded == (Stranded(1_000, 2_000, 0, 0),)
+
+
 def experiment(topology, out, *systems, prefix=(), options=()):
     words = "--users 20 --actions 12 --crashes 0% --warm-up 1s --for 12s --cool-down 4s --fresh 2s"
     command = [*prefix, sys.executable, "-m", "presence_actors.cli", "experiment", topology]
@@ -301,13 +313,14 @@ def test_a_user_who_is_not_root_can_kill_a_machine_of_the_toy(tmp_path):
         (f"halves --system {TOY} --on ray", "must be hosts or sim"),
         (f"client-cut --system {TOY}", "leave out --system"),
         ("power-off --on ray", "use --on hosts or --on sim"),
-        ("kill --strategies ttl", "a model has no machine"),
+        ("custom --fault '5s pause a' --strategies ttl", "a model has no machine"),
+        ("custom --fault '5s delay 9ms uniform' --on ray", "have only fixed ones"),
         ("mine.toml", "cannot name an adapter"),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_what_cannot_run_is_refused_before_anything_starts(words, error, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("mine.toml").write_text(f'topology = "halves"\nsystem = "{TOY}"')
-    done = run_here("experiment", *words.split())
+    done = run_here("experiment", *shlex.split(words))
     assert (done.returncode, error in done.stderr) == (2, True), done.stderr

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
-from presence_actors.lab.experiments.real.packet_relay import Impairment, PacketRelay
+from presence_actors.lab.experiments.real.packet_relay import PacketRelay
+from presence_actors.lab.experiments.schedule import Impairment
 from tests.integration.machines.conftest import require
 from tests.integration.polling import until
 

@@ -63,19 +63,20 @@ def test_a_copy_of_lww_that_imports_only_the_released_names_gives_the_same_figur
     done = run(f"majority --strategies lww,./lww.py:start {SHORT} --actions 10 --skew 2s")
 
     built_in, own = read_report(Path("out")).outcomes
-    assert (done.returncode, own.label, own.verdict) == (0, "lww.py", Verdict.INVALID)
+    assert (done.returncode, own.label, own.verdict) == (0, "lww.py", None)
+    assert own.runs[0].findings
     assert own.runs == built_in.runs
 
 
 @pytest.mark.parametrize("actions", variants(6, 0))
-def test_a_strategy_that_always_says_offline_is_invalid(actions):
+def test_a_strategy_that_always_says_offline_breaks_a_rule_and_has_no_verdict(actions):
     write_mine()
 
     run(f"halves --strategies Mine.py {SHORT} --actions {actions}")
 
     (outcome,) = read_report(Path("out")).outcomes
     finding = outcome.runs[0].findings[0]
-    assert outcome.verdict is Verdict.INVALID
+    assert (outcome.verdict, outcome.runs[0].verdict) == (None, None)
     assert (finding.rule, finding.cause) == (Rule.LOST_UPDATE, "it always says so")
     assert not any(outcome.runs[0].series.present[0])
 
@@ -137,9 +138,28 @@ def test_the_line_of_a_report_repeats_a_strategy_and_a_trace_in_other_processes(
     assert read_report(Path("again")) == report
     assert [(one.label, one.verdict) for one in report.outcomes] == [
         ("ours", Verdict.VALID),
-        ("φ 8", Verdict.VALID),
+        ("φ 8", None),
     ]
+    assert report.outcomes[1].runs[0].findings == []
     assert report.provenance.files == {
         name: hashlib.sha256(Path(name).read_bytes()).hexdigest()
         for name in ("./phi.py", "My sessions.csv")
     }
+
+
+def test_a_strategy_gets_its_arguments_and_each_value_of_a_list():
+    write_mine()
+    with Path("Mine.py").open("a") as file:
+        file.write("def told(world, **given):\n    raise ValueError(given)\n")
+
+    arguments = "--arguments 'bound=1.5s, 2m' --arguments 'loss=1%; kind=Fast; phi=8'"
+    done = run(f"halves --strategies Mine.py:told {arguments} {SHORT}")
+
+    assert "plans 2 runs" in done.stdout
+    assert "{'bound': 1500, 'loss': 0.01, 'kind': 'Fast', 'phi': 8}" in done.stderr
+
+
+def test_a_site_that_restarts_needs_a_method_for_that():
+    done = run("custom --fault '2s kill b for 5s' --strategies phi.py --users 5")
+
+    assert (done.returncode, "PhiSite needs on_restart()" in done.stderr) == (1, True)

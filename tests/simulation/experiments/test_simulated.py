@@ -250,3 +250,31 @@ def test_an_app_that_acts_on_a_goodbye_waits_less_in_a_cut() -> None:
     )
     assert eager["leaves"] == plain["leaves"]
     assert eager["wait_s"] < plain["wait_s"]
+
+
+def test_devices_that_were_sent_to_another_site_notice_its_loss() -> None:
+    experiment = Experiment(
+        topology="custom",
+        faults=("2s cut b for 15s", "40s power-off c"),
+        strategies=(Strategy.OURS_QUICK,),
+        zones=1,
+        users=9,
+        actions=0,
+        duration_ms=20_000,
+        cool_down_ms=10_000,
+    )
+    schedule = draw_schedule(experiment, 0)
+    history = play(experiment, schedule, lambda *_: None, Strategy.OURS_QUICK)
+    sites = {one.user: one.site for one in history.service if one.is_served and one.at_ms < 40_000}
+    strays = {user for user, site in sites.items() if (schedule.initial[user], site) == (1, 2)}
+    assert {one.user for one in history.stranded} == strays != set()
+    assert all(41_000 <= one.end_ms <= 45_000 for one in history.stranded)
+    assert judge(experiment, schedule, history).measures["wrong_actions"] == 0
+
+
+def test_a_change_crosses_a_link_late_although_a_loss_began_after_its_delay() -> None:
+    lines = ("1s delay 400ms for 9s", "2s loss 1% for 8s")
+    experiment = _short("custom", faults=lines, users=2)
+    schedule = _scripted(experiment, Action(5_000, 0, Verb.SET, 0, Status.AWAY))
+    ((at_ms, shown),) = _shown(_play(experiment, schedule), site=1, user=0)
+    assert (at_ms >= 5_400, shown) == (True, Status.AWAY)

@@ -256,3 +256,11 @@ def test_a_history_does_not_depend_on_the_hash_seed():
     )
     assert b"declared down" in first
     assert first == second
+
+
+@pytest.mark.parametrize("label", LABELS)
+def test_a_model_does_not_hear_from_a_site_that_is_lost(label: str) -> None:
+    result = run(label, "power-off", strategies=(VARIANTS[label].strategy,), duration_ms=120_000)
+    gives_up = label.startswith("ttl") or label == "gossip"
+    assert result.fault_hits > 0
+    assert (result.measures["unreported_share"] == 0) is gives_up

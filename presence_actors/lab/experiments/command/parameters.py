@@ -68,6 +68,8 @@ DEFAULTS: Final = Experiment(topology="")
 _SETTINGS: Final = ("settings", "knobs")
 #: Times or shares with commas between them, in the line of a fault.
 _LIST: Final = re.compile(r"\[?(?!\d+,\d+%)\b(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
+#: The value of an argument. In a sweep it names a folder, so it cannot be `..`.
+_ARGUMENT: Final = re.compile(r"[-.]?\w[\w.%+-]*")
 _MIXED: Final = "mixes shares with and without %; give each value its unit, as in 0.1%, 1%"
 #: A setting without a unit is in milliseconds. So many times below its default, it meant seconds.
 _IMPLAUSIBLE: Final = 100
@@ -159,6 +161,29 @@ def _lines(_name: str, text: str) -> tuple[str, ...] | Swept:
     return Swept(line_with("…"), values, ["--faults", "; ".join(lines)])
 
 
+def _arguments(name: str, text: str) -> tuple[str, ...] | Swept:
+    given: dict[str, list[str]] = {}
+    for line in _plain_lines(text):
+        key, _, values = (part.strip() for part in line.partition("="))
+        texts = [with_compact_amounts(one.strip()) for one in values.strip("[]").split(",")]
+        if not (key.isidentifier() and all(map(_ARGUMENT.fullmatch, texts))):
+            raise ConfigError(name, line, "must be NAME=VALUE, such as bound=2s or bound=1s, 2s")
+        if _mixes_units(texts):
+            raise ConfigError(name, line, _MIXED)
+        given[key] = texts
+    lists = [key for key, texts in given.items() if len(texts) > 1]
+    if len(lists) > 1:
+        raise ConfigError(name, lists[1], "is a second list; sweep one value at a time")
+
+    def joined(values: Mapping[str, list[str]]) -> tuple[str, ...]:
+        return tuple(f"{key}={', '.join(texts)}" for key, texts in values.items())
+
+    if not lists:
+        return joined(given)
+    swept = {one: joined(given | {lists[0]: [one]}) for one in given[lists[0]]}
+    return Swept(lists[0], swept, ["--arguments", "; ".join(joined(given))])
+
+
 def _mixes_units(texts: list[str]) -> bool:
     """Return whether a list is like `0.1, 0.5, 1%`, whose sign may be meant for all."""
     has_bare = any(re.fullmatch(r"[\d.]*[1-9][\d.]*", text) for text in texts)
@@ -241,7 +266,8 @@ class Parameter:
         parts = [str(part).strip() for part in (given if isinstance(given, list) else [given])]
         parts = parts if self.has_case else [part.lower() for part in parts]
         if self.is_list:
-            return self.kind.read(name, ("\n" if self.field == "faults" else ",").join(parts))
+            has_lines = self.field in ("faults", "arguments")
+            return self.kind.read(name, ("\n" if has_lines else ",").join(parts))
         if self.has_case or self.is_switch:  # Such a value cannot be swept.
             return self.kind.read(name, str(given).strip())
         found = _one_or_several(partial(self.kind.read, name), parts)
@@ -368,6 +394,13 @@ PARAMETERS: Final = (
         "Strategies to run; also ours-quick and ours-goodbye. FILE.py:FUNCTION or "
         "LABEL=FILE.py:FUNCTION runs your own code.",
         alias="strategy",
+        has_case=True,
+    ),
+    Parameter(
+        "arguments",
+        Kind(list[str], _arguments, "NAME=VALUE;...", "; ".join),
+        _COMPARE,
+        "For the function of your own strategy; repeatable.",
         has_case=True,
     ),
     Parameter(
@@ -547,7 +580,9 @@ def command_line(experiment: Experiment, swept: Swept | None = None) -> str:
     """Return the command that runs an experiment again, or the sweep that begins with it."""
     # These can have other defaults; see `experiment_of`.
     always = ["on", "seed", *["users"] * bool(experiment.trace)]
-    always += ["strategies"] * bool(experiment.systems or _is_a_loss(experiment.topology))
+    faults = read_faults(experiment.faults, experiment.sites or sites_named(experiment.faults))
+    has_stops = _is_a_loss(experiment.topology) or any(one.kind.stops_site for one in faults)
+    always += ["strategies"] * bool(experiment.systems or has_stops)
     given = []
     for one in PARAMETERS:
         is_default = getattr(experiment, one.field) == getattr(DEFAULTS, one.field)

@@ -79,7 +79,7 @@ def print_catalogue() -> None:
     """Print each topology, strategy and target, and what this machine cannot run."""
     topologies = table(None, "Topology", "Sites", "Fault, and its lines with the default times")
     for name, topology in (TOPOLOGIES | LOSSES).items():
-        limit = " In the simulator or on hosts, and not for models." * (name in LOSSES)
+        limit = " In the simulator or on hosts." * (name in LOSSES)
         lines = (f"  {line}" for line in lines_of(Experiment(topology=name)))
         text = Text.assemble(topology.description, limit, "\n", ("\n".join(lines), "dim"))
         topologies.add_row(name, str(topology.sites), text)
@@ -374,9 +374,9 @@ def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
 
 
 def _verdict(outcome: Outcome) -> Text:
-    if outcome.shown_verdict is None:
+    if (shown := outcome.shown_verdict) is None:
         return Text(NO_VALUE)
-    verdict = Text(outcome.verdict, _STYLES[outcome.verdict])
+    verdict = Text(shown, _STYLES[shown])
     if (
         0
         < (same := sum(run.verdict is outcome.verdict for run in outcome.runs))
@@ -399,8 +399,8 @@ def _brief(outcome: Outcome) -> Text:
     below = "\n".join(
         [counts, *(format_median(key, outcome) for key in ("right_share", "leave_s"))]
     )
-    verdict = (letters or outcome.verdict) if outcome.shown_verdict else NO_VALUE
-    style = _STYLES[outcome.verdict] if outcome.shown_verdict else ""
+    shown = outcome.shown_verdict
+    verdict, style = (letters or shown, _STYLES[shown]) if shown else (NO_VALUE, "")
     return Text.assemble((verdict, style), f"\n{below}")
 
 

@@ -53,6 +53,8 @@ def why_left_out(experiment: Experiment) -> str | None:
         return hosts.why_left_out(experiment)
     if any(fault.kind.stops_site for fault in faults_of(experiment)):
         return "stops a machine, and all sites would share one; use --on hosts or --on sim"
+    if any(fault.distribution for fault in faults_of(experiment)):
+        return "draws its delays, and Ray's links have only fixed ones; use --on hosts or --on sim"
     return None
 
 

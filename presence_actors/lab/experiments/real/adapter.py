@@ -44,6 +44,7 @@ _PING_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
 _QUOTED_LINES: Final = 8
 _QUOTED_CHARACTERS: Final = 200
+_NO_SITE: Final = -1
 _FLUSH: Final = "does it flush its output?"
 _ASK_FOR_TIME: Final = 'if it needs longer, first print {"start_s":300}; and flush each line'
 _SHOWN: Final = {status.name.lower().replace("_", "-"): status for status in Status}
@@ -56,7 +57,7 @@ class _Line(msgspec.Struct):
     start_s: Annotated[float, msgspec.Meta(gt=0, le=_START_SECONDS_MAX)] | None = None
     version: str = ""
     can: list[str] = []
-    site: int = -1
+    site: int = _NO_SITE
     user: int = -1
     shown: str = ""
     why: str = "the adapter gave no reason"
@@ -235,12 +236,14 @@ class AdapterUsers:
     def _note(self, line: _Line) -> None:
         stage, schedule = self._stage, self._stage.schedule
         counts = {"site": schedule.layout.sites} if line.served is None else {"device": 2}
+        if line.site != _NO_SITE:
+            counts["site"] = schedule.layout.sites
         for name, count in (counts | {"user": len(schedule.initial)}).items():
             if not 0 <= getattr(line, name) < count:
                 raise ValueError(f"{name} must be a number from 0 to {count - 1}")
         if line.served is not None:
-            key = line.user, line.device
-            stage.recorder.note_served(stage.now_ms(), key, is_served=line.served)
+            key, site = (line.user, line.device), None if line.site == _NO_SITE else line.site
+            stage.recorder.note_served(stage.now_ms(), key, site, is_served=line.served)
         elif line.shown in _SHOWN:
             shown, why = _SHOWN[line.shown], line.why[:_QUOTED_CHARACTERS]
             stage.recorder.note_shown(stage.now_ms(), line.site, line.user, shown, why)

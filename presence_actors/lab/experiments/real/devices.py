@@ -295,7 +295,7 @@ class OurUsers:
             knobs=self._knobs,
             seed=f"{self._schedule.seed}/{user_name(user)}" + "/second" * device,
             on_broken=self._stage.fail,
-            on_served=partial(self._on_served, key),
+            on_served=partial(self._on_served, key, route),
             on_turned_away=partial(self._on_turned_away, route),
         )
 
@@ -303,8 +303,8 @@ class OurUsers:
         before, site = route.site, route.dial()
         return _Dial(self._url(user, site), is_search=site != before)
 
-    def _on_served(self, key: DeviceKey, is_served: bool) -> None:  # noqa: FBT001  # a callback
-        self._recorder.note_served(self._stage.now_ms(), key, is_served=is_served)
+    def _on_served(self, key: DeviceKey, route: Route, is_served: bool) -> None:  # noqa: FBT001  # a callback
+        self._recorder.note_served(self._stage.now_ms(), key, route.site, is_served=is_served)
 
     def _on_turned_away(self, route: Route, cause: Goaway | ConnectFailed) -> None:
         """A running site refuses if its gateway has lapsed, or its node is on another machine.

@@ -19,7 +19,7 @@ from presence_actors.lab.experiments.real.boot import why_unbootable
 from presence_actors.lab.experiments.real.deployment import Deployment
 from presence_actors.lab.experiments.real.devices import Gateways
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
-from presence_actors.lab.experiments.real.packet_relay import Impairment, PacketRelay
+from presence_actors.lab.experiments.real.packet_relay import PacketRelay
 from presence_actors.lab.experiments.real.player import Testbed
 from presence_actors.lab.experiments.real.zones import Place, running_zones
 from presence_actors.lab.experiments.schedule import (
@@ -29,6 +29,7 @@ from presence_actors.lab.experiments.schedule import (
     Schedule,
     SiteFault,
     SiteFaultKind,
+    impairments,
     site_name,
 )
 from presence_actors.lab.experiments.topologies import faults_of, layout_of
@@ -137,12 +138,6 @@ def _shifted_clock(machine: Machine, ahead_ms: int) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(paths)}
 
 
-def _impairment(fault: SiteFault) -> Impairment:
-    if fault.kind is SiteFaultKind.DELAY:
-        return Impairment(delay_ms=fault.amount)
-    return Impairment(loss=fault.amount if fault.kind is SiteFaultKind.LOSS else 1)
-
-
 class Hosts:
     """The machines of the sites, and that of the devices."""
 
@@ -167,13 +162,12 @@ class Hosts:
                 machine.set_paused(is_paused=True)
             else:
                 machine.kill(silently=fault.kind is SiteFaultKind.POWER_OFF)
-        self._relay.impair(
-            {
-                (self.machines[sender], self.machines[receiver]): _impairment(fault)
-                for fault in faults
-                for sender, receiver in fault.links
-            }
-        )
+        self._relay.impair(impairments(faults, self._directions))
+
+    def _directions(self, fault: SiteFault) -> list[tuple[Machine, Machine]]:
+        return [
+            (self.machines[sender], self.machines[receiver]) for sender, receiver in fault.links
+        ]
 
     def fault_hits(self) -> int:
         """Return the packets and the machines that faults have hit."""

@@ -256,7 +256,7 @@ class Machine:
     def waits_for_cpu(self) -> dict[int, float]:
         """Return {thread: the seconds that it has waited for a CPU}, if the kernel counts them."""
         waits = {}
-        for process in Path(f"/proc/{self._init}/root/proc").iterdir():
+        for process in Path(f"/proc/{self._init}/root", "proc").iterdir():
             with contextlib.suppress(OSError):  # It has ended meanwhile.
                 for thread in (process / "task").iterdir() if process.name.isdigit() else ():
                     _running_ns, waiting_ns, _turns = (thread / "schedstat").read_text().split()

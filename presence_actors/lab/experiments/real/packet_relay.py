@@ -10,11 +10,12 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from random import Random
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 from presence_actors.lab.experiments.real.network import BRIDGE, Machine, Network
+from presence_actors.lab.experiments.schedule import Impairment
 
-__all__ = ["Impairment", "PacketRelay"]
+__all__ = ["PacketRelay"]
 
 _ETH_P_IP: Final = 0x0800
 _SOL_PACKET: Final = 263
@@ -29,13 +30,6 @@ _ADDRESSES: Final = slice(36, 44)
 _IDLE_SECONDS: Final = 0.1
 
 
-class Impairment(NamedTuple):
-    """The fate of the packets in one direction. A `loss` of 1 is a cut."""
-
-    loss: float = 0
-    delay_ms: float = 0
-
-
 class PacketRelay:
     """Impairs a network from a thread of its own, inside its `with` block.
 
@@ -44,7 +38,7 @@ class PacketRelay:
 
     Args:
         network: The machines. The relay takes over their cuts.
-        seed: Decides which packets are lost.
+        seed: Decides which packets are lost, and their delays.
     """
 
     def __init__(self, network: Network, seed: int) -> None:
@@ -97,9 +91,9 @@ class PacketRelay:
         direction = self._directions.get(bytes(frame[_ADDRESSES]))
         if direction is None:
             return
-        frame[_MAC], (loss, delay_ms) = direction
-        is_lost = self._random.random() < loss
-        self.hits += is_lost or delay_ms > 0
-        if not is_lost:
+        frame[_MAC], impairment = direction
+        delay_ms = impairment.draw_delay_ms(self._random)
+        self.hits += delay_ms != 0
+        if delay_ms is not None:
             due = time.monotonic() + delay_ms / 1_000
             heapq.heappush(self._delayed, (due, next(self._arrivals), frame))

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Protocol
 
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.definition import Strategy
+from presence_actors.lab.experiments.losses import Strays
 from presence_actors.lab.experiments.ours import Recorder
 from presence_actors.lab.experiments.schedule import (
     PLAYING,
@@ -111,6 +112,7 @@ class Player:
         self._testbed = testbed
         self._progress = progress
         self._recorder = Recorder(schedule, strategy)
+        self._strays = Strays(schedule)
         self._traffic = [(0, 0)]
         #: Errors from callbacks, which the next tick raises.
         self._errors: list[Exception] = []
@@ -163,6 +165,7 @@ class Player:
                 fault_hits=hits,
                 version=self._users.version,
                 service=service if self._users.reports_service else None,
+                stranded=tuple(self._strays.stranded),
             )
 
     async def _run_tasks(self) -> None:
@@ -193,17 +196,20 @@ class Player:
     # --- the tasks ------------------------------------------------------------------------------
 
     async def _tick(self) -> None:
-        """Report the progress, and notice a stall of the recording between two actions."""
+        """Move the strays, report the progress, and notice a stall between two actions."""
         end_ms = self._schedule.end_ms
         for at_ms in (*range(0, end_ms, _TICK_MS), end_ms):
             await self._sleep_until(at_ms)
             self._require_on_time(at_ms)
             self._raise_errors()
+            for move in self._strays.take_moves(at_ms, self._recorder.serving):
+                await self._users.do(move)
             self._progress(PLAYING, at_ms / end_ms)
 
     async def _act(self) -> None:
         for action in self._schedule.actions:
             await self._sleep_until(action.at_ms)
+            self._strays.note(action)
             await self._users.do(action)
             self._require_on_time(action.at_ms)
 
@@ -212,11 +218,7 @@ class Player:
         times = {at for one in faults for at in (one.start_ms, one.end_ms) if at is not None}
         for at_ms in sorted(times):
             await self._sleep_until(at_ms)
-            active = [
-                fault
-                for fault in faults
-                if fault.start_ms <= at_ms and (fault.end_ms is None or at_ms < fault.end_ms)
-            ]
+            active = [fault for fault in faults if fault.holds_at(at_ms)]
             self._users.set_faults(active)
             await asyncio.to_thread(self._testbed.set_faults, active)
             self._require_on_time(at_ms)

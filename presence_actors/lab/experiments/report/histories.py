@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -18,7 +18,14 @@ from presence_actors.lab.experiments.report.files import (
 from presence_actors.lab.experiments.report.tables import encode_csv
 from presence_actors.lab.experiments.report.wording import fault_name, fault_target
 from presence_actors.lab.experiments.results import Recording
-from presence_actors.lab.experiments.schedule import History, Schedule, Status, site_name, user_name
+from presence_actors.lab.experiments.schedule import (
+    History,
+    Schedule,
+    Status,
+    Stranded,
+    site_name,
+    user_name,
+)
 from presence_actors.runtime.operator_files import read_at_most
 
 __all__ = ["read_recording", "remove_recording", "write_recording"]
@@ -116,17 +123,22 @@ def _planned(schedule: Schedule) -> Iterator[_Event]:
         yield _Event(fault.start_ms, "fault begins", fault.site, why=what)
         if fault.end_ms is not None:
             yield _Event(fault.end_ms, "fault ends", fault.site, why=what)
-    for lost in schedule.stranded:
-        yield _Event(lost.start_ms, "stranded", None, *lost.key)
-        yield _Event(lost.end_ms, "no longer stranded", None, *lost.key)
+    yield from _strandings(schedule.stranded)
     for one in schedule.actions:
         yield _Event(one.at_ms, one.verb.value, one.site, *one.key, one.status)
 
 
+def _strandings(stranded: Iterable[Stranded]) -> Iterator[_Event]:
+    for lost in stranded:
+        yield _Event(lost.start_ms, "stranded", None, *lost.key)
+        yield _Event(lost.end_ms, "no longer stranded", None, *lost.key)
+
+
 def _observed(history: History) -> Iterator[_Event]:
+    yield from _strandings(history.stranded)
     for one in history.service or ():
         name = "served" if one.is_served else "not served"
-        yield _Event(one.at_ms, name, None, one.user, one.device)
+        yield _Event(one.at_ms, name, one.site, one.user, one.device)
     for belief in history.beliefs:
         yield _Event(
             belief.at_ms, "shown", belief.site, belief.user, None, belief.shown, belief.why

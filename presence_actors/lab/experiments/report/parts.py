@@ -34,8 +34,8 @@ __all__ = [
     "strategy_name",
 ]
 
-#: A page has room for the rate of mistakes too.
-PAGE_COLUMNS: Final = (APP_COLUMNS[0], "mistake_rate", *APP_COLUMNS[1:])
+#: A page has room for the two measures of a failure detector too.
+PAGE_COLUMNS: Final = (APP_COLUMNS[0], "remote_mistake_rate", *APP_COLUMNS[1:], "detection_s")
 
 
 def page_of(

@@ -134,6 +134,8 @@ LIMITS: Final = {
     "proves nothing about others.",
 }
 
+#: {a measure: the one that stands for it in a report that lacks it}.
+_EARLIER: Final = {"wait_s": "leave_s", "remote_mistake_rate": "mistake_rate"}
 _DIGITS: Final = 3
 _SITES_NAMED_MAX: Final = 9
 _RANGE_MIN: Final = 3
@@ -220,9 +222,9 @@ def format_brief(key: str, outcome: Outcome) -> str:
 
 
 def app_columns(report: Report, keys: Sequence[str] = APP_COLUMNS) -> list[str]:
-    """Return those keys that a report has. Before version 5, its only wait is `leave_s`."""
+    """Return those keys that a report has. An earlier report may have a similar one."""
     recorded = report.outcomes[0].estimates
-    chosen = ("leave_s" if key == "wait_s" and key not in recorded else key for key in keys)
+    chosen = (key if key in recorded else _EARLIER.get(key, key) for key in keys)
     return [key for key in chosen if key in recorded]
 
 
@@ -373,7 +375,8 @@ def fault_name(fault: SiteFault) -> str:
         case SiteFaultKind.LOSS:
             return f"{format_amount(100 * fault.amount, '%')} loss"
         case SiteFaultKind.DELAY:
-            return f"{format_span(round(fault.amount))} delay"
+            drawn = f" {fault.distribution}" if fault.distribution else ""
+            return f"{format_span(round(fault.amount))}{drawn} delay"
         case _:
             return fault.kind.replace("-", " ")
 
@@ -527,6 +530,7 @@ def parameters_of(report: Report) -> dict[str, str]:
         "down_after_ms": Strategy.GOSSIP in experiment.strategies,
         "settings": False,
         "systems": bool(experiment.systems),
+        "arguments": bool(experiment.arguments),
     }
     fields = msgspec.structs.asdict(experiment) | {
         "sites": report.layout.sites,

@@ -38,11 +38,11 @@ from presence_actors.core.values import entry_status
 from presence_actors.core.vocabulary import Hello, Identity
 from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Experiment, Strategy
+from presence_actors.lab.experiments.losses import Strays
 from presence_actors.lab.experiments.ours import (
     Recorder,
     cluster_config,
     gateway_of,
-    impaired_pairs,
     processes_of,
     zones_of,
 )
@@ -173,6 +173,8 @@ class _Player:
         self._devices = Devices(
             world, schedule, self._recorder, lambda: world.instant - self._start
         )
+        self._link_faults: list[SiteFault] = []
+        self._strays = Strays(schedule)
         self._stops = 0
         #: The world's instant at the schedule's time 0.
         self._start = world.instant
@@ -204,11 +206,13 @@ class _Player:
             if fault.end_ms is not None:
                 self._at(fault.end_ms, partial(self._heal, fault))
         for action in schedule.actions:
-            self._at(action.at_ms, partial(self._devices.act, action))
+            self._at(action.at_ms, partial(self._act, action))
         traffic, now_ms = [(0, 0)], 0
         while now_ms < schedule.end_ms:
             world.run(min(TRAFFIC_STEP_MS, schedule.end_ms - now_ms))
             now_ms = world.instant - self._start
+            for move in self._strays.take_moves(now_ms, self._recorder.serving):
+                self._devices.act(move)
             traffic.append((now_ms, links.bytes_between_sites - bytes_before))
             progress(PLAYING, now_ms / schedule.end_ms)
         world.check()
@@ -219,14 +223,20 @@ class _Player:
             bulk_lost=_count_lost_bulk(world, schedule),
             service=self._recorder.service,
             patience_ms=world.config.knobs.lost_grace_ms,
+            stranded=tuple(self._strays.stranded),
         )
+
+    def _act(self, action: Action) -> None:
+        self._strays.note(action)
+        self._devices.act(action)
 
     def _at(self, at_ms: int, action: Callable[[], None]) -> None:
         self._world.at(Instant(self._start + at_ms), action)
 
     def _inject(self, fault: SiteFault) -> None:
         if fault.site is None or fault.links:
-            self._links.impair(impaired_pairs(self._schedule.layout, fault), fault)
+            self._link_faults.append(fault)
+            self._links.set_faults(self._link_faults)
         elif fault.kind is SiteFaultKind.CLIENT_CUT:
             self._devices.unplug(fault.site)
         else:
@@ -247,7 +257,8 @@ class _Player:
     def _heal(self, fault: SiteFault) -> None:
         world, layout = self._world, self._schedule.layout
         if fault.site is None or fault.links:
-            self._links.repair(impaired_pairs(layout, fault))
+            self._link_faults.remove(fault)
+            self._links.set_faults(self._link_faults)
         elif fault.kind is SiteFaultKind.CLIENT_CUT:
             self._devices.plug_in(fault.site)
         elif fault.kind is SiteFaultKind.PAUSE:

@@ -171,7 +171,7 @@ class Devices:
         is_served = client.machine.phase is Phase.STANDING
         if is_served != (client in self._served):
             self._served ^= {client}
-            self._recorder.note_served(self._now_ms(), key, is_served=is_served)
+            self._recorder.note_served(self._now_ms(), key, route.site, is_served=is_served)
 
     def _observe_watcher(self, watcher: Client, site: int, event: SessionEvent) -> None:
         if isinstance(event, ServerSent) and isinstance(event.message, StatusFrame):

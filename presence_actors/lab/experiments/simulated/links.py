@@ -19,12 +19,14 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PeerMessage
 from presence_actors.lab.experiments.ours import (
+    impaired_pairs,
     processes_of,
 )
 from presence_actors.lab.experiments.schedule import (
+    Impairment,
     Layout,
     SiteFault,
-    SiteFaultKind,
+    impairments,
 )
 from presence_actors.lab.sim.cluster.network import Pair
 from presence_actors.lab.sim.cluster.process import Process
@@ -48,7 +50,6 @@ _LIMITS: Final = LinkLimits()
 _LATENCY_MS: Final = 1
 _RETRY_JITTER: Final = 0.2
 _SECRET: Final = bytes(range(32))
-_CUTS: Final = (SiteFaultKind.CUT, SiteFaultKind.GATEWAY_CUT)
 
 
 class _End:
@@ -81,7 +82,8 @@ class Links:
         self._sites = {
             name: site for site in range(layout.sites) for name in processes_of(layout, site)
         }
-        self._faults: dict[Pair, SiteFault] = {}
+        self._layout = layout
+        self._impaired: dict[Pair, Impairment] = {}
         #: {(process, peer): the process's end of their open link}.
         self._open: dict[Pair, _End] = {}
         #: What has reached the ends in paused processes, in order.
@@ -112,14 +114,9 @@ class Links:
         for end, call in held:
             self._in_process(end, call)
 
-    def impair(self, pairs: Iterable[Pair], fault: SiteFault) -> None:
-        """Apply a fault to (sender, receiver) pairs."""
-        self._faults.update(dict.fromkeys(pairs, fault))
-
-    def repair(self, pairs: Iterable[Pair]) -> None:
-        """Remove the faults of (sender, receiver) pairs."""
-        for pair in pairs:
-            del self._faults[pair]
+    def set_faults(self, faults: Iterable[SiteFault]) -> None:
+        """Make exactly these faults active."""
+        self._impaired = impairments(faults, partial(impaired_pairs, self._layout))
 
     def _send(self, sender: NodeName, to: NodeName, messages: list[PeerMessage]) -> None:
         payload = encode_frame(messages)
@@ -230,17 +227,16 @@ class Links:
     # Faults.
 
     def _is_cut(self, pair: Pair) -> bool:
-        return pair in self._faults and self._faults[pair].kind in _CUTS
+        return pair in self._impaired and self._impaired[pair].is_cut
 
     def _write(self, end: _End, data: bytes) -> None:
         latency_ms = _LATENCY_MS
-        if (fault := self._faults.get(end.pair)) is not None:
-            if fault.kind is SiteFaultKind.DELAY:
-                self.hits += 1
-                latency_ms += round(fault.amount)
-            elif fault.kind in _CUTS or self._random.random() < fault.amount:
-                self.hits += 1
+        if (impairment := self._impaired.get(end.pair)) is not None:
+            delay_ms = impairment.draw_delay_ms(self._random)
+            self.hits += delay_ms != 0
+            if delay_ms is None:
                 return
+            latency_ms += round(delay_ms)
         end.arrival = max(end.arrival, Instant(self._world.instant + latency_ms))
         self._world.at(end.arrival, partial(self._arrive, end, data))
 

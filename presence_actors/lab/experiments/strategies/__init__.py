@@ -53,11 +53,12 @@ def play_model(
         site.publish(site.users)
     devices = Devices(world, sites)
     traffic = world.run(partial(progress, PLAYING))
+    watched = schedule.watched_sites
     return History(
-        beliefs=world.beliefs,
+        beliefs=[belief for belief in world.beliefs if belief.site in watched],
         traffic=traffic,
         fault_hits=world.fault_hits + devices.heartbeats_lost,
-        bulk_lost=len({user for site in sites for user in site.missing_bulk_users()}),
+        bulk_lost=len({user for site in watched for user in sites[site].missing_bulk_users()}),
     )
 
 

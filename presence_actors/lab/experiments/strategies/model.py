@@ -22,12 +22,14 @@ from presence_actors.lab.experiments.schedule import (
     Action,
     Belief,
     DeviceKey,
+    Impairment,
     Link,
     Schedule,
     SiteFault,
     SiteFaultKind,
     Status,
     Verb,
+    impairments,
 )
 
 __all__ = [
@@ -52,7 +54,6 @@ __all__ = [
 
 #: A healthy link is as fast as in the simulator of our service.
 _LATENCIES_MS: Final = (1, 2)
-_CUTS: Final = (SiteFaultKind.CUT, SiteFaultKind.GATEWAY_CUT)
 
 
 class ModelWorld:
@@ -65,12 +66,14 @@ class ModelWorld:
         self.random = Random(f"{schedule.seed}/sites")
         self.now = 0
         self.beliefs: list[Belief] = []
-        #: The frames that a fault dropped or delayed.
+        #: The frames that a fault dropped or delayed, and the sites that it ended.
         self.fault_hits = 0
         self._bytes_sent = 0
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._order = count()
-        self._faults: dict[Link, SiteFault] = {}
+        self._faults: list[SiteFault] = []
+        self._impaired: dict[Link, Impairment] = {}
+        self._down: set[int | None] = set()
         self._last_arrival_ms: dict[Link, int] = {}
         for fault in schedule.faults:
             self.at(fault.start_ms, partial(self._impair, fault))
@@ -106,36 +109,47 @@ class ModelWorld:
             progress(until_ms / end_ms)
         return traffic
 
+    def is_down(self, site: int) -> bool:
+        """Return whether a site is killed or without power. It then sends and receives nothing."""
+        return site in self._down
+
     def send(self, link: Link, frame: bytes, receive: Callable[[bytes], None]) -> None:
         """Pass a frame to `receive`, unless a fault drops it. A frame within a site is free."""
         # Anything but bytes raises here. Its length would be no measure of traffic.
         size = memoryview(frame).nbytes
+        if link[0] in self._down:
+            return
         if link[0] != link[1]:
             self._bytes_sent += size
         arrival_ms = self.now + self.random.choice(_LATENCIES_MS)
-        if (fault := self._faults.get(link)) is not None:
-            if fault.kind is SiteFaultKind.DELAY:
-                self.fault_hits += 1
-                arrival_ms += int(fault.amount)
-            elif fault.kind in _CUTS or self.random.random() < fault.amount:
-                self.fault_hits += 1
+        if (impairment := self._impaired.get(link)) is not None:
+            delay_ms = impairment.draw_delay_ms(self.random)
+            self.fault_hits += delay_ms != 0
+            if delay_ms is None:
                 return
+            # A drawn delay is the whole time on the way, as in the formulas of papers.
+            arrival_ms = (self.now if impairment.distribution else arrival_ms) + int(delay_ms)
         arrival_ms = max(arrival_ms, self._last_arrival_ms.get(link, 0))
         self._last_arrival_ms[link] = arrival_ms
         self.at(arrival_ms, partial(self._deliver, link, frame, receive))
 
     def _deliver(self, link: Link, frame: bytes, receive: Callable[[bytes], None]) -> None:
-        fault = self._faults.get(link)
-        if fault is not None and fault.kind in _CUTS:
+        impairment = self._impaired.get(link)
+        if link[1] in self._down or (impairment is not None and impairment.is_cut):
             self.fault_hits += 1
         else:
             receive(frame)
 
     def _impair(self, fault: SiteFault) -> None:
-        self._faults.update(dict.fromkeys(fault.links, fault))
+        self.fault_hits += fault.kind.is_loss_of_site
+        self._set_faults([*self._faults, fault])
 
     def _repair(self, fault: SiteFault) -> None:
-        self._faults = {link: other for link, other in self._faults.items() if other is not fault}
+        self._set_faults([other for other in self._faults if other is not fault])
+
+    def _set_faults(self, faults: list[SiteFault]) -> None:
+        self._faults, self._impaired = faults, impairments(faults, lambda fault: fault.links)
+        self._down = {fault.site for fault in faults if fault.kind.is_loss_of_site}
 
 
 # Reliable delivery, with the timing of our gossip.
@@ -386,6 +400,10 @@ class Site(ABC):
     def on_heartbeat(self, session: Session) -> None:  # noqa: B027  # optional
         """Handle a heartbeat of a device at this site. Its lease is already renewed."""
 
+    def on_restart(self) -> None:
+        """Forget what a crash loses. The site's sessions are gone, and its timers have gone on."""
+        raise NotImplementedError(f"a site restarts, so {type(self).__name__} needs on_restart()")
+
     @abstractmethod
     def belief(self, user: int) -> tuple[Status, str]:
         """Return the status to show for a user, and the mechanism behind it (`Belief.why`)."""
@@ -396,8 +414,9 @@ class Site(ABC):
 
     def publish(self, users: Iterable[int]) -> None:
         """Show the watcher the net changes of these users."""
+        is_down = self.world.is_down(self.number)
         for user in users:
-            status, why = self.belief(user)
+            status, why = (Status.DOUBT, "the site was down") if is_down else self.belief(user)
             if status is not self._shown[user]:
                 if (type(status), type(why)) != (Status, str):
                     raise TypeError(f"belief must return a Status and a str, not {(status, why)}")
@@ -414,6 +433,10 @@ class _Device:
     session: Session
     #: The time of the next heartbeat or reconnect; None once the user has left.
     due_ms: int | None = None
+    #: Whether its site has crashed since it connected, and so does not have its session.
+    is_forgotten: bool = False
+    #: Whether it is dialling a site that is down.
+    is_waiting: bool = False
 
 
 class Devices:
@@ -441,8 +464,29 @@ class Devices:
                 self._devices[session.user, 0] = device = _Device(site, session)
                 self._sessions[session.user] += 1
                 self._renew(device)
+        for fault in schedule.faults:
+            if fault.site is not None and fault.kind.is_loss_of_site:
+                world.at(fault.start_ms, partial(self._lose, sites[fault.site]))
+                if fault.end_ms is not None:
+                    world.at(fault.end_ms, partial(self._restart, sites[fault.site]))
         for action in schedule.actions:
             world.at(action.at_ms, partial(self._act, action))
+
+    def _lose(self, site: Site) -> None:
+        self._ends_ms = {key: at for key, at in self._ends_ms.items() if key[0] != site.number}
+        for device in self._devices.values():
+            if device.site == site.number:
+                device.due_ms, device.is_forgotten = None, True
+        site.publish(site.users)
+
+    def _restart(self, site: Site) -> None:
+        if self._world.is_down(site.number):  # Its next fault has begun at the same moment.
+            return
+        site.on_restart()
+        site.publish(site.users)
+        for device in self._devices.values():
+            if device.site == site.number and device.is_waiting:
+                self._resume(device)
 
     def _act(self, action: Action) -> None:
         if action.verb is Verb.SIGN_IN:
@@ -455,9 +499,10 @@ class Devices:
                 device.session = replace(device.session, status=action.status)
                 self._write(device)
             case Verb.SIGN_OFF:
-                device.due_ms = None
+                device.due_ms, device.is_waiting = None, False
                 self._ends_ms.pop((device.site, device.session.key), None)
-                self._sites[device.site].on_session(device.session.ended(End.SIGNED_OFF))
+                if not device.is_forgotten:
+                    self._sites[device.site].on_session(device.session.ended(End.SIGNED_OFF))
             case Verb.CRASH:
                 self._close(device)
             case Verb.MOVE:
@@ -466,16 +511,19 @@ class Devices:
                 self._resume(device)
 
     def _write(self, device: _Device) -> None:
-        self._renew(device)
-        self._sites[device.site].on_session(device.session)
+        device.is_forgotten = device.is_waiting = self._world.is_down(device.site)
+        if not device.is_waiting:
+            self._renew(device)
+            self._sites[device.site].on_session(device.session)
 
     def _resume(self, device: _Device) -> None:
         device.session = replace(device.session, resumes=device.session.resumes + 1)
         self._write(device)
 
     def _close(self, device: _Device) -> None:
-        device.due_ms = None
-        self._end_after(self._knobs.grace_connection_ms, device, End.CLOSED)
+        device.due_ms, device.is_waiting = None, False
+        if not device.is_forgotten:
+            self._end_after(self._knobs.grace_connection_ms, device, End.CLOSED)
 
     def _renew(self, device: _Device) -> None:
         knobs = self._knobs
@@ -504,8 +552,7 @@ class Devices:
 
     def _cut_at(self, site: int) -> SiteFault | None:
         now = self._world.now
-        begun = (cut for cut in self._cuts if cut.site == site and cut.start_ms <= now)
-        return next((cut for cut in begun if cut.end_ms is None or now < cut.end_ms), None)
+        return next((cut for cut in self._cuts if cut.site == site and cut.holds_at(now)), None)
 
     def _end_after(self, span_ms: int, device: _Device, end: End) -> None:
         at_ms = self._ends_ms[device.site, device.session.key] = self._world.now + span_ms

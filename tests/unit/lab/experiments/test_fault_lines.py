@@ -1,7 +1,10 @@
+from random import Random
+from statistics import fmean
+
 import pytest
 
 from presence_actors.lab.experiments.fault_lines import BadLine, read_faults, sites_named
-from presence_actors.lab.experiments.schedule import site_name
+from presence_actors.lab.experiments.schedule import impairments, site_name
 
 
 def faults(text, sites=3):
@@ -64,6 +67,24 @@ def test_a_cut_hides_a_delay_whichever_began_first():
     ]
 
 
+def test_a_loss_and_a_delay_combine_and_a_later_delay_hides_an_earlier_one():
+    assert faults("1s delay 2s a -> b for 9s; 3s loss 1% a -> b; 4s delay 9ms a -> b for 1s") == [
+        ("delay", 1, 4, "ab"),
+        ("loss", 3, None, "ab"),
+        ("delay", 4, 5, "ab"),
+        ("delay", 5, 10, "ab"),
+    ]
+
+
+@pytest.mark.parametrize(("drawn", "beyond_twice"), [("exponential", 0.135), ("uniform", 0)])
+def test_a_drawn_delay_has_the_given_mean_and_its_distribution(drawn, beyond_twice):
+    both = read_faults((f"1s delay 20 ms {drawn} a | b for 5s", "1s loss 25% for 5s"), 2)
+    link, random = impairments(both, lambda fault: fault.links)[0, 1], Random(0)
+    delays = [ms for _ in range(20_000) if (ms := link.draw_delay_ms(random)) is not None]
+    assert (len(delays), fmean(delays)) == pytest.approx((15_000, 20), rel=0.03)
+    assert fmean(ms > 40 for ms in delays) == pytest.approx(beyond_twice, abs=0.01)
+
+
 def test_the_last_letter_gives_the_number_of_sites():
     assert [sites_named([line]) for line in ("1s cut a", "1s kill e")] == [2, 5]
 
@@ -84,6 +105,8 @@ def test_the_last_letter_gives_the_number_of_sites():
         ("10s kill a | b", "takes sites, and no links"),
         ("10s pause 5s a", "a length only after 'for'"),
         ("10s delay a | b", "needs its amount"),
+        ("10s delay 9ms normal a", "choose exponential or uniform"),
+        ("10s loss 9% uniform a", "only a delay has a distribution"),
         ("10s loss 120% a", "a share from 0 to 100%"),
         ("10s cut a for 9s every 5s until 1m", "shorter than 'every'"),
         ("10s cut a for 1s every 5s", "until 2m"),

@@ -324,6 +324,15 @@ def test_all_systems_wait_for_the_same_leaves_and_one_never_reported_counts_unti
     assert early.measures["mistake_rate"] == 30
 
 
+def test_the_measures_of_a_detector_leave_out_the_users_own_site():
+    at_a = [show(12, A, OFFLINE), show(13, A, ONLINE), show(30, A, OFFLINE), show(50, A, ONLINE)]
+    at_b = [show(12, B, OFFLINE), show(13, B, ONLINE), show(22, B, OFFLINE), show(50, B, ONLINE)]
+    measures = judged([LEAVE, RETURN], at_a + at_b).measures
+    # During the fault, she was present for 10 + 20 s.
+    assert (measures["remote_mistake_rate"], measures["detection_s"]) == (120, 10)
+    assert (measures["wrong_actions"], measures["wait_s"]) == (2, 6)
+
+
 SECOND = act(2, Verb.SIGN_IN, ONLINE, site=A, device=1)
 
 
@@ -364,6 +373,19 @@ def test_service_counts_logins_and_the_time_without_a_server(service, expected):
 def test_a_device_at_a_stopped_site_has_no_service_whatever_its_driver_believes():
     run = judged([], [], stranded=(Stranded(10_000, 40_000, 0, 0),), service=served((0, True)))
     assert run.measures["unserved_s"] == 30
+
+
+@pytest.mark.parametrize(("site", "unserved_s"), [(A, 0), (B, 30)])
+def test_a_device_that_was_sent_on_keeps_its_service_when_its_first_site_stops(site, unserved_s):
+    run = judged(
+        [],
+        [],
+        topology="custom",
+        given={"faults": ("10s power-off b",)},
+        stranded=(Stranded(10_000, 40_000, 0, 0),),
+        service=[Served(0, 0, 0, is_served=True, site=site)],
+    )
+    assert run.measures["unserved_s"] == unserved_s
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,12 @@ import hashlib
 from itertools import combinations
 
 import pytest
+from msgspec.structs import replace
 
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import Experiment, Target
-from presence_actors.lab.experiments.schedule import Status, Verb
+from presence_actors.lab.experiments.losses import Strays
+from presence_actors.lab.experiments.schedule import Action, Status, Stranded, Verb
 from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES, topology_named
 from presence_actors.lab.experiments.workload import draw_schedule
 
@@ -230,10 +232,29 @@ def test_a_run_cools_down_after_its_last_fault_or_the_counted_part_of_an_endless
     ("parameters", "message"),
     [
         ({"zones": 2}, "must divide the number of sites, which is 3"),
-        ({"strategies": ("ttl",)}, "a model has no machine"),
+        ({"strategies": ("ttl",), "faults": ("10s pause a",)}, "a model has no machine"),
+        ({"strategies": ("ttl",), "faults": ("10s kill a for 5s",)}, "no built-in model can"),
+        ({"arguments": ("bound=1s",)}, "must go to a strategy from a file"),
         ({"notice_ms": (5_000, 1_000)}, "notice"),
     ],
 )
 def test_a_schedule_must_fit_its_sites_and_strategies(parameters, message):
     with pytest.raises(ConfigError, match=message):
-        custom("10s kill a", **parameters)
+        schedule(
+            "custom",
+            **{"faults": ("10s kill a",), "strategies": ("ours",), "sites": 3} | parameters,
+        )
+
+
+def test_only_a_device_that_was_sent_to_a_stopped_site_strays_and_it_moves_once():
+    drawn = custom("10s power-off c", notice_ms=(2_000, 4_000), actions=0)
+    strays = Strays(replace(drawn, initial=(1, 1, 2, 1, 1)))
+    strays.note(Action(5_000, 0, Verb.SET, 1, Status.AWAY))
+    strays.note(Action(11_000, 3, Verb.MOVE, 0, Status.ONLINE))
+    strays.note(Action(11_000, 4, Verb.SIGN_OFF, 1, Status.OFFLINE))
+    serving = {(user, 0): 2 for user in range(5)} | {(1, 0): 0}
+
+    moves = [strays.take_moves(at_ms, serving) for at_ms in (11_999, 14_000, 20_000)]
+
+    assert moves == [[], [Action(14_000, 0, Verb.MOVE, 1, Status.AWAY)], []]
+    assert strays.stranded == [Stranded(10_000, 14_000, 0, 0)]

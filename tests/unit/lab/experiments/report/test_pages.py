@@ -182,7 +182,7 @@ def test_a_page_names_its_layout_its_place_and_its_faults(tmp_path):
 
     text = text_of(page)
     assert "The sites are three machines in one zone. Ran in virtual time. 3s kill b" in text
-    assert "Mistakes per hour Wait Never reported Logins served" in text_of(page, "app")
+    assert "Wrong actions per hour Wait Never reported Logins served" in text_of(page, "app")
     assert "Warm-up" not in text
 
 
