@@ -89,6 +89,11 @@ class Line:
         return self.spans[0][0]
 
     @property
+    def loses_disk(self) -> bool:
+        """Whether it takes a machine away for good, unless a later line restarts that."""
+        return self.verb == "power-off" and (self.is_removed or self.end_ms == NEVER)
+
+    @property
     def sites(self) -> list[int]:
         """All that it names."""
         return [site for group in self.groups for site in group]

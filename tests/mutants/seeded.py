@@ -641,7 +641,7 @@ MUTANTS: Final = (
         "return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))",
         "return status",
         _PROMISE,
-        "no_breach and 11",
+        "a-reboot-and-two-cuts",
     ),
     Mutant(
         "end the sessions of a dead gateway while their clients are turned away",
@@ -665,7 +665,7 @@ MUTANTS: Final = (
         "        return marked(self._intent_expiry.aged(view.topic, status), upstream.health.mark)",
         "        return StatusFrame(user=user, status=UserStatus.UNKNOWN) if self.mark else status",
         _PROMISE,
-        "sick_machines and 51",
+        "a-late-link-between-two-machines",
     ),
     Mutant(
         "show a backend's activity of an invisible user",
@@ -673,7 +673,7 @@ MUTANTS: Final = (
         "if one.offline and one.until > wall], ())",
         "if (one.offline or intent.status == 'invisible') and one.until > wall], ())",
         _PROMISE,
-        "sick_machines and 51",
+        "a-late-link-between-two-machines",
     ),
     Mutant(
         "show a device's activity of a hidden user",
@@ -681,7 +681,7 @@ MUTANTS: Final = (
         "if one.offline and one.until > wall], ())",
         "if one.offline and one.until > wall], [decode_entry(row.value) for row in live])",
         _PROMISE,
-        "sick_machines and 51",
+        "a-late-link-between-two-machines",
     ),
     Mutant(
         "mark everything while a server is silent",
@@ -841,7 +841,7 @@ MUTANTS: Final = (
         "silent_ms >= self._knobs.unreachable_ms_max",
         "silent_ms >= 0",
         _PROMISE,
-        "no_breach and 10",
+        "three-short-cuts",
     ),
     Mutant(
         "let a repeated invisible only fill a gap",
@@ -881,7 +881,7 @@ MUTANTS: Final = (
         "if delivery.sent_id != notify.id:",
         "if False:",
         _PROMISE,
-        "judge_finds_no_breach and 109",
+        "a-webhook-number-is-used-twice",
     ),
     Mutant(
         "confirm an offline under the number of its marked copy",
@@ -1002,7 +1002,7 @@ MUTANTS: Final = (
         "else usual, self.kept_out_until(now))",
         "else usual)",
         _PROMISE,
-        "sick_machines and 31",
+        "an-overload-after-a-joint-crash",
     ),
     Mutant(
         "let a hindrance prolong a wait for ever",
@@ -1210,7 +1210,7 @@ MUTANTS: Final = (
         "self.watch.since) + self.value.after_ms)",
         "self.watch.since) + self.value.after_ms // 2)",
         _PROMISE,
-        "no_breach and 11",
+        "a-reboot-and-two-cuts",
     ),
     Mutant(
         "fire a trigger during a silence",
@@ -1250,7 +1250,7 @@ MUTANTS: Final = (
         "if watch.entry in (None, row.key):",
         "if watch.absence is not None:",
         _PROMISE,
-        "no_breach and 11",
+        "a-reboot-and-two-cuts",
     ),
     Mutant(
         "look for a trigger's room in the default namespace",
@@ -1258,7 +1258,7 @@ MUTANTS: Final = (
         "{key[0].partition('/')[0]}/{room}",
         "default/{room}",
         _PROMISE,
-        "no_breach and 11",
+        "a-reboot-and-two-cuts",
     ),
     Mutant(
         "post a trigger to the default namespace",
@@ -1282,7 +1282,7 @@ MUTANTS: Final = (
         "is_named = name in (identity.visible_in or ())",
         "is_named = identity.visible_in is not None",
         _PROMISE,
-        "show_invisible_users and 5001",
+        "invisible-users-at-their-tables",
     ),
     Mutant(
         "hide an invisible user even where she is to stay visible",
@@ -1290,7 +1290,7 @@ MUTANTS: Final = (
         "row.key[1] in self._invisible and not stays_visible(row)",
         "row.key[1] in self._invisible",
         _PROMISE,
-        "show_invisible_users and 5001",
+        "invisible-users-at-their-tables",
     ),
     Mutant(
         "leave an invisible user at her table when the permit ends",
@@ -1314,7 +1314,7 @@ MUTANTS: Final = (
         "if self._wait(key, self._news()) is Wait.RECEIVER:",
         "if True:",
         _PROMISE,
-        "sick_machines and 17",
+        "a-player-returns-while",
     ),
     Mutant(
         "post a waiting trigger before the input of a stall is read",
@@ -1338,7 +1338,7 @@ MUTANTS: Final = (
         "        if before is None:\n            watch.since = self",
         "        if before is None and not watch.since:\n            watch.since = self",
         _PROMISE,
-        "no_breach and 11",
+        "a-reboot-and-two-cuts",
     ),
     Mutant(
         "keep the stored leave when she returns",

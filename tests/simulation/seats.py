@@ -19,7 +19,7 @@ from presence_actors.core.vocabulary import Bye, Set, Unset
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.promise.judge import Cut
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import draw_outages
+from presence_actors.lab.sim.promise.plans import plan_of
 from presence_actors.wire.native import encode_client
 
 S = 1_000
@@ -44,9 +44,8 @@ class Club(Machines):
     """Machines with default times. Each player has her own table, and all act alike."""
 
     def __init__(self, zones: str = "a", *, machines: int = 3, shards: int = 4, **knobs: int):
-        shape = {"zones": [*zones], "workers": machines, "gateways": machines, "shards": shards}
-        shape |= {"replicas": min(machines, 2), "knobs": Knobs(**knobs)}
-        super().__init__(replace(draw_outages(1), **shape), lambda _: None)
+        plan = plan_of(zones=len(zones), nodes=machines)
+        super().__init__(replace(plan, shards=shards, knobs=Knobs(**knobs)))
         self.check_every = self.encode_every = 2_000
         self.posts: list[Post] = []
         #: Says whether the app accepts a webhook of either kind.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
@@ -11,11 +10,10 @@ from presence_actors.core.effects import ViewHappened, WelcomeHappened
 from presence_actors.core.events import ActRequested, DiskRead
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
 from presence_actors.lab.sim.cluster.world import Client, World
-from presence_actors.lab.sim.command import read_seeds
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Cut, Interface, Look, look_of
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import PROMISE, draw_ailments, draw_faults, draw_outages
+from presence_actors.lab.sim.promise.plans import PROMISE, plan_of, read_plan
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases, seeds
@@ -164,11 +162,8 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
 @pytest.mark.slow
 def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arrives() -> None:
     """The block is in force within 10 s after Ray has the machine again."""
-    plan, log = (
-        msgspec.structs.replace(draw_outages(0), zones=["a"], workers=2, gateways=2, replicas=2),
-        [],
-    )
-    world = Machines(plan, log.append)
+    log = []
+    world = Machines(plan_of(0, nodes=2), log.append)
     world.run(3_000)
     clients, alice = sign_in(world, [1]), watcher(world, 0)
     old, cut, answers = world.processes["a/g1"], Cut(["a/w0"], ["a/w1"], 0), world.acted
@@ -304,51 +299,29 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
     assert alice.machine.view(ROOM).quality != Quality.COMPLETE
 
 
-# --- random plans
+# --- whole plans, with their judge
 
-REGRESSIONS = read_seeds(ROOT / "tests/simulation/promise_regressions.txt")
-ONCE_FAILED = (83029, 90196, 45406619, 91381565, 91381566, 103685959, 200184, 200226, 200260)
-ONCE_FAILED += (127311011, 7010)
+#: Each has once broken the promise, or catches a mutant.
+SCHEDULES = {path.stem: path for path in sorted(ROOT.glob("tests/simulation/schedules/*.toml"))}
+IN_THE_GATE = ("three-short-cuts", "a-reboot-and-two-cuts", "a-late-link-between-two-machines")
 
 
-# Seed 10 has three cuts, and 11 a loss of power and two cuts. Each catches a mutant.
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [10, 11, *long_cases(*REGRESSIONS)])
-def test_the_judge_finds_no_breach(seed: int) -> None:
+@pytest.mark.parametrize(
+    "name", [*IN_THE_GATE, *long_cases(*(one for one in SCHEDULES if one not in IN_THE_GATE))]
+)
+def test_the_judge_finds_no_breach(name: str) -> None:
     """Guarantee G1."""
-    verdict = Run(Promise(draw_outages(seed))).execute()
+    verdict = Run(Promise(read_plan(SCHEDULES[name].read_text()))).execute()
     assert verdict.violation is None
     assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
 
 
-SICK = (51, 31, 500139, 600110, 600192, 700028, 700122, 800302, 800323, 800341, 930275, 930300)
-SICK += (2000116, 2000144, 2000158, 3000115, 3000130, 3000176, 3000228, 4000044)
-# A player returns while her trigger waits for a slow receiver.
-SICK += (17,)
-# Pools. In the second, a machine returns from a cut without the code.
-SICK += (60, 68)
-# A gateway restarts behind a delay, which once counted as a further outage.
-SICK += (5000222,)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(*SICK))
-def test_the_promise_holds_with_sick_machines(seed: int) -> None:
-    """Guarantee G1."""
-    assert Run(Promise(draw_faults(seed))).execute().violation is None
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(5001, fresh=10))
-def test_the_promise_holds_with_rooms_that_show_invisible_users(seed: int) -> None:
+@pytest.mark.parametrize("seed", seeds(0, fresh=10))
+def test_the_promise_holds_in_drawn_plans(seed: int) -> None:
     """Guarantee G1."""
     assert run_seed(seed, Options(PROMISE)).violation is None
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", ONCE_FAILED)
-def test_the_ailments_that_once_broke_the_promise_no_longer_do(seed: int) -> None:
-    assert Run(Promise(draw_ailments(seed))).execute().violation is None
 
 
 @pytest.mark.slow

@@ -14,10 +14,11 @@ from presence_actors.core.messages import Beat, BeatAck
 from presence_actors.core.vocabulary import Intent, Ok, Set, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
-from presence_actors.lab.sim.promise.plans import draw_faults
+from presence_actors.lab.sim.promise.plans import read_plan
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run
 from tests.long_runs import long_cases
+from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, statuses, watch
 from tests.simulation.test_nodes import Frames
 
@@ -196,9 +197,8 @@ def test_half_of_the_seeds_have_a_pulse_and_are_otherwise_the_same() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [11, *long_cases(10)])
-def test_the_promise_holds_at_the_longest_pulse(seed: int) -> None:
-    options = Options(scenario="promise", pulse=True)
-    knobs = draw_plan(seed, options).knobs
-    assert knobs.pulse_ms == PULSE_MS
-    assert Run(Promise(replace(draw_faults(seed), knobs=knobs))).execute().violation is None
+@pytest.mark.parametrize("name", ["a-reboot-and-two-cuts", *long_cases("three-short-cuts")])
+def test_the_promise_holds_at_the_longest_pulse(name: str) -> None:
+    plan = read_plan((ROOT / f"tests/simulation/schedules/{name}.toml").read_text())
+    plan = replace(plan, knobs=replace(plan.knobs, pulse_ms=PULSE_MS))
+    assert Run(Promise(plan)).execute().violation is None

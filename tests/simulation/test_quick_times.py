@@ -11,7 +11,7 @@ from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Set
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import draw_outages
+from presence_actors.lab.sim.promise.plans import plan_of
 from tests.long_runs import long_cases
 from tests.simulation.steering import ROOM, in_room, status_frames
 from tests.simulation.test_lost_machines import LOSSES, webhooks
@@ -23,9 +23,7 @@ STAYS, VANISHES = USERS[:2]
 
 
 def quick_machines(count=3):
-    shape = {"zones": ["a"], "workers": count, "gateways": count, "shards": 4, "replicas": 2}
-    plan = replace(draw_outages(1), **shape, nodes=True, knobs=Knobs.quick())
-    world = Machines(plan, lambda _: None)
+    world = Machines(replace(plan_of(nodes=count), knobs=Knobs.quick()))
     hooks = webhooks(world)
     world.run(6_000)
     return world, hooks

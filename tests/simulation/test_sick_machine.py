@@ -18,7 +18,7 @@ from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.promise.judge import Cut, Look
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import draw_outages
+from presence_actors.lab.sim.promise.plans import plan_of
 from tests.long_runs import long_cases, variants
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
@@ -39,9 +39,8 @@ def machines(
     **knobs: int,
 ) -> Machines:
     """Return machines under Ray."""
-    shape = {"zones": [*zones], "workers": count, "gateways": count, "shards": 4}
-    shape |= {"replicas": replicas, "nodes": nodes, "pool": pool, "knobs": Knobs(**knobs)}
-    world = Machines(replace(draw_outages(1), **shape), lambda _: None)
+    shape = {"replicas": replicas, "nodes": nodes, "pool": pool, "knobs": Knobs(**knobs)}
+    world = Machines(replace(plan_of(zones=len(zones), nodes=count), **shape))
     world.run(6_000)
     return world
 

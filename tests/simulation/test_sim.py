@@ -173,9 +173,7 @@ def test_the_shortest_run_that_may_be_asked_for_has_time_for_faults() -> None:
 
 
 def test_each_kind_of_fault_is_drawn_and_has_a_row_of_the_matrix() -> None:
-    promises = (draw_plan(one, Options("promise")) for one in (*range(9), *range(60, 65)))
-    plans = [*map(draw_plan, range(120)), *promises]
-    drawn = {fault.kind for plan in plans for fault in plan.faults}
+    drawn = {fault.kind for seed in range(120) for fault in draw_plan(seed).faults}
     assert drawn == set(FaultKind) == set(MATRIX)
 
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 import gc
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Annotated, Final
@@ -19,19 +20,22 @@ import typer
 
 from presence_actors.cli.output import console
 from presence_actors.config import parse_duration
-from presence_actors.errors import ConfigError, UsageError
+from presence_actors.errors import ConfigError, PresenceError, UsageError
 from presence_actors.runtime.gc_tuning import tune_collector
-from presence_actors.runtime.operator_files import read_at_most
+from presence_actors.runtime.operator_files import decode_text, read_at_most
 
 if TYPE_CHECKING:
     from presence_actors.lab.sim.journal import Journal
+    from presence_actors.lab.sim.plan import RunPlan
     from presence_actors.lab.sim.plan_generator import Options
+    from presence_actors.lab.sim.run import Run
     from presence_actors.lab.sim.verdict import Tallies, Verdict
 
 _LINES_SHOWN: Final = 60
 _PERMISSIONS: Final = "permissions"
+_PROMISE: Final = "promise"
 #: The scenarios that report how often each of their rules applied.
-_JUDGED: Final = (_PERMISSIONS, "promise")
+_JUDGED: Final = (_PERMISSIONS, _PROMISE)
 _MS_PER_HOUR: Final = 3_600_000
 #: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
@@ -82,6 +86,9 @@ def sim(  # noqa: PLR0913  # each is an option
         Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
     scenario: Annotated[str, _SCENARIO] = "swarm",
+    schedule: Annotated[
+        Path | None, typer.Option(help="Check the promise under the faults in this TOML file.")
+    ] = None,
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
     topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
     span: Annotated[str | None, _SPAN] = None,
@@ -113,6 +120,8 @@ def sim(  # noqa: PLR0913  # each is an option
     """Simulate clusters under faults, and check all invariants."""
     from presence_actors.lab.sim.journal import Journal
     from presence_actors.lab.sim.plan_generator import Options, draw_plan
+    from presence_actors.lab.sim.promise.scenario import Promise
+    from presence_actors.lab.sim.run import Run, new_run
 
     if swarm and scenario != "swarm":
         raise UsageError("--swarm with another --scenario", remedy="give one of them")
@@ -129,6 +138,16 @@ def sim(  # noqa: PLR0913  # each is an option
         disks=disks,
         pulse=pulse,
     )
+    if schedule is not None:
+        if options not in (Options(), Options(_PROMISE)) or seeds_from or journal:
+            remedy = "combine it only with --seed, --trace, --shrink and --json"
+            raise UsageError("--schedule has its own cluster, users and faults", remedy=remedy)
+        _require_writable(file)
+        plan, summary = _read_schedule(schedule, seed), Summary()
+        summary.take(_execute(Run(Promise(plan)), traces=trace))
+        explain = partial(_explain_schedule, plan, shrinks=shrink)
+        _report(summary, Options(_PROMISE), file=file, explain=explain)
+        return
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
     # Validate before running anything: some seeds draw a cluster that the options do not fit.
     for one in chosen[:1] if topology is None and hosts is None else chosen:
@@ -136,12 +155,12 @@ def sim(  # noqa: PLR0913  # each is an option
     if trace and seed is None:
         raise UsageError("--trace without --seed", remedy="give the seed to trace")
     if trace:
-        _print_trace(chosen[0], options)
+        _execute(new_run(chosen[0], options), traces=True)
     _require_writable(file)
     summary = _run_all(
         chosen, options, jobs, None if journal is None else Journal(journal, options)
     )
-    _report(summary, options, file=file, shrinks=shrink)
+    _report(summary, options, file=file, explain=partial(_explain, options=options, shrinks=shrink))
 
 
 def _default_span_ms(scenario: str) -> int:
@@ -185,12 +204,14 @@ def _write(summary: Summary, file: Path) -> UsageError | None:
     return None
 
 
-def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: bool) -> None:
+def _report(
+    summary: Summary, options: Options, *, file: Path | None, explain: Callable[[Verdict], None]
+) -> None:
     from presence_actors.lab.sim.verdict import tally_lines
 
     write_error = None if file is None else _write(summary, file)
     for verdict in summary.failed:
-        _print_failure(verdict, options, shrinks=shrinks)
+        explain(verdict)
     _out.print(str(summary))
     for line in tally_lines(summary.operations):
         _out.print(line)
@@ -375,28 +396,58 @@ def replay_command(seed: int, options: Options) -> str:
     return " ".join(parts)
 
 
-def _print_trace(seed: int, options: Options) -> None:
-    from presence_actors.lab.sim.run import new_run
+def _read_schedule(path: Path, seed: int | None) -> RunPlan:
+    from presence_actors.lab.sim.promise.plans import read_plan
 
-    run = new_run(seed, options)
-    run.execute()
-    _out.print(LEGEND)
-    for line in run.scenario.history.lines:
+    try:
+        return read_plan(decode_text(read_at_most(path, 1)), seed)
+    except (OSError, UnicodeDecodeError) as error:
+        raise UsageError(f"cannot read {path}: {error}") from error
+    except PresenceError as error:
+        raise UsageError(f"{path}: {error}") from error
+
+
+def _execute(run: Run, *, traces: bool) -> Verdict:
+    verdict = run.execute()
+    for line in (LEGEND, *run.scenario.history.lines) if traces else ():
         _out.print(line)
+    return verdict
 
 
-def _print_failure(verdict: Verdict, options: Options, *, shrinks: bool) -> None:
+def _print_end(run: Run) -> None:
+    verdict = run.execute()
+    for line in list(run.scenario.history.lines)[-_LINES_SHOWN:]:
+        _out.print(line)
+    _out.print(str(verdict.violation))
+
+
+def _explain(verdict: Verdict, *, options: Options, shrinks: bool) -> None:
+    from presence_actors.lab.sim.plan_generator import draw_plan
     from presence_actors.lab.sim.run import new_run
     from presence_actors.lab.sim.shrink import shrink
 
-    if shrinks:
+    if shrinks and options.scenario != _PROMISE:
         options = shrink(verdict, options)
-    run = new_run(verdict.seed, options)
-    again = run.execute()
     _out.print(replay_command(verdict.seed, options))
-    for line in list(run.scenario.history.lines)[-_LINES_SHOWN:]:
-        _out.print(line)
-    _out.print(str(again.violation))
+    if options.scenario == _PROMISE:
+        _explain_schedule(draw_plan(verdict.seed, options), verdict, shrinks=shrinks)
+    else:
+        _print_end(new_run(verdict.seed, options))
+
+
+def _explain_schedule(plan: RunPlan, verdict: Verdict, *, shrinks: bool) -> None:
+    from presence_actors.lab.sim.promise.plans import text_of
+    from presence_actors.lab.sim.promise.scenario import Promise
+    from presence_actors.lab.sim.run import Run
+    from presence_actors.lab.sim.shrink import shrink_schedule
+
+    if verdict.violation is not None:
+        plan = shrink_schedule(plan, verdict.violation, also_users=shrinks)
+    _print_end(Run(Promise(plan)))
+    _out.print(
+        "\n# These faults are enough. In a file, `presence sim --schedule FILE` replays them."
+    )
+    _out.print(text_of(plan))
 
 
 def _prepare() -> None:

@@ -110,7 +110,9 @@ def code_hash() -> str:
     """Return a hash of the source code that determines the outcome of a seed."""
     ours = Path(__file__).parents[2]
     parts = (Path(crdt.__path__[0]), *(ours / part for part in _PARTS))
-    files = chain(ours.glob("*.py"), *(part.rglob("*.py") for part in parts))
+    files = chain(
+        ours.glob("*.py"), ours.glob("lab/fault_*.py"), *(part.rglob("*.py") for part in parts)
+    )
     digest = hashlib.blake2b(digest_size=16)
     for file in sorted(files):
         digest.update(file.read_bytes())

@@ -129,6 +129,14 @@ class Nemesis:
         #: {start of a fault: the copy of a file that it will put back}.
         self._old_files: dict[int, File] = {}
 
+    def effects(self) -> list[tuple[str, int]]:
+        """Return the kind and the length of each fault that has taken effect."""
+        return [
+            (one.fault.kind, (one.ended_ms or self._world.elapsed_ms) - one.began_ms)
+            for one in self.injected
+            if one.took_effect
+        ]
+
     def schedule(self, faults: list[PlannedFault]) -> None:
         """Schedule each fault, with `at_ms` counted from the current time."""
         for number, fault in enumerate(faults):

@@ -15,6 +15,7 @@ import msgspec
 
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName
+from presence_actors.lab.fault_language import Line
 
 __all__ = [
     "COLUMNS",
@@ -35,7 +36,7 @@ __all__ = [
 ]
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 9
+PLAN_VERSION: Final = 10
 #: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6
@@ -80,11 +81,6 @@ class FaultKind(enum.StrEnum):
     STORM = "storm"
     CLIENT_CUT = "client-cut"
     GARBAGE = "garbage"
-    #: Only the scenario `promise` has these: gateways that turn clients away, machines that join a
-    #: pool, and machines that Ray drains.
-    OVERLOAD = "overload"
-    JOIN = "join"
-    NOTICE = "notice"
 
 
 #: {kind of fault: the row of the fault matrix that it covers}.
@@ -108,15 +104,12 @@ MATRIX: Final[dict[FaultKind, str]] = {
     FaultKind.PAUSE: "pause",
     FaultKind.LATE: "late start, another machine",
     FaultKind.MOVE: "late start, another machine",
-    FaultKind.JOIN: "late start, another machine",
-    FaultKind.NOTICE: "late start, another machine",
     FaultKind.RESTART: "restart with disks",
     FaultKind.OLD_DISK: "restart with disks",
     FaultKind.CLOCK: "clocks",
     FaultKind.DRIFT: "clocks",
     FaultKind.POISON: "poisoned stamp",
     FaultKind.STORM: "reconnect storm",
-    FaultKind.OVERLOAD: "reconnect storm",
     FaultKind.CLIENT_CUT: "reconnect storm",
     FaultKind.GARBAGE: "poisoned stamp",
 }
@@ -266,6 +259,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     changes: list[Change] = []
     #: If not 0, the zone has a node on each machine, and this many machines exist.
     pool: int = 0
+    #: The faults of the scenario `promise`, which has no `faults`.
+    schedule: list[Line] = []
 
     def config(self, *, has_webhook: bool = False) -> ClusterConfig:
         """Return the cluster configuration of one zone."""
@@ -336,14 +331,14 @@ def node_seats(name: NodeName) -> list[NodeName]:
     return [NodeName(f"{zone}/{letter}{seat[1:]}") for letter in "gw"]
 
 
-def matrix_rows(plan: RunPlan, effective: list[tuple[FaultKind, int]]) -> list[str]:
+def matrix_rows(plan: RunPlan, effective: list[tuple[str, int]]) -> list[str]:
     """Return the rows of the fault matrix that a run covered.
 
     Args:
         plan: The run's plan.
         effective: The kind and duration of each fault that took effect.
     """
-    rows = {MATRIX[kind] for kind, _ in effective}
+    rows = {MATRIX[FaultKind(kind)] for kind, _ in effective}
     if any(kind in _SEPARATING and span >= plan.knobs.horizon_ms for kind, span in effective):
         rows.add("long isolation")
     if effective and (plan.dead or plan.lost):

@@ -40,7 +40,8 @@ from presence_actors.lab.sim.plan import (
     is_worker,
     node_seats,
 )
-from presence_actors.lab.sim.promise.plans import KINDS, PROMISE, draw_promise
+from presence_actors.lab.sim.promise.draw import draw_promise
+from presence_actors.lab.sim.promise.plans import PROMISE
 from presence_actors.lab.sim.swarm.workload import (
     WARM_UP_MS,
     draw_app_server,
@@ -318,8 +319,7 @@ _STILL: Final = "still"
 _MANY_SHARDS: Final = 0.25
 #: {what the network faults of a plan with nodes hit: its weight}.
 _LINKS: Final = {"nodes": 7, "seats": 2, "stores": 1}
-_OF_MACHINES: Final = (FaultKind.OVERLOAD, FaultKind.JOIN, FaultKind.NOTICE)
-_SWARM: Final = tuple(kind for kind in FaultKind if kind not in _OF_MACHINES)
+_SWARM: Final = tuple(FaultKind)
 
 #: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
@@ -342,7 +342,7 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "garbage": (FaultKind.GARBAGE,),
     PERMISSIONS: FAULT_KINDS,
     CHANGES: CHANGE_FAULTS,
-    PROMISE: KINDS,
+    PROMISE: (),
 }
 
 
@@ -474,8 +474,8 @@ def _promise(seed: int, options: Options) -> RunPlan:
             remedy="narrow it only with --faults and --people",
         )
     plan = draw_promise(seed)
-    faults = [f for n, f in enumerate(plan.faults) if options.faults is None or n in options.faults]
-    return msgspec.structs.replace(plan, faults=faults, people=plan.people[: options.people])
+    lines = [one for one in plan.schedule if options.faults is None or one.index in options.faults]
+    return msgspec.structs.replace(plan, schedule=lines, people=plan.people[: options.people])
 
 
 def _kinds(options: Options) -> tuple[FaultKind, ...]:

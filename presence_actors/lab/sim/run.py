@@ -54,27 +54,24 @@ class Run:
 
     def _verdict(self, violation: Violation | None) -> Verdict:
         plan, world, looked = self.scenario.plan, self.world, self.scenario.cases()
-        took_effect = [
-            (one.fault.kind, (one.ended_ms or world.elapsed_ms) - one.began_ms)
-            for one in self.scenario.injected()
-            if one.took_effect
-        ]
+        took_effect = self.scenario.effects()
         effective = [kind for kind, _ in took_effect]
         if violation is not None:
             outcome = Outcome.INVALID
-        elif plan.faults and not effective:
+        elif (plan.faults or plan.schedule) and not effective:
             outcome = Outcome.UNKNOWN
         else:
             outcome = Outcome.VALID
         columns = [column for column, names in COLUMNS.items() if any(map(looked.get, names))]
+        rows = matrix_rows(plan, took_effect) if columns else []
         return Verdict(
             seed=plan.seed,
             outcome=outcome,
             violation=violation,
             virtual_ms=world.elapsed_ms,
             faults={str(kind): effective.count(kind) for kind in sorted(set(effective))},
-            planned=len(plan.faults),
-            cells=[(row, column) for row in matrix_rows(plan, took_effect) for column in columns],
+            planned=len(plan.faults or plan.schedule),
+            cells=[(row, column) for row in rows for column in columns],
             trace_hash=world.trace_hash,
             looked=dict(sorted(looked.items())),
             operations=self.scenario.operations(),

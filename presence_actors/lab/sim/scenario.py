@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.history import History
-from presence_actors.lab.sim.nemesis import Injected
 from presence_actors.lab.sim.plan import RunPlan
 from presence_actors.lab.sim.verdict import Tallies, Violation
 
@@ -35,8 +34,8 @@ class Scenario(ABC):
         """Return a violation after the last step, if any."""
 
     @abstractmethod
-    def injected(self) -> list[Injected]:
-        """Return the faults that have begun."""
+    def effects(self) -> list[tuple[str, int]]:
+        """Return the kind and the length of each fault that has taken effect."""
 
     @abstractmethod
     def cases(self) -> dict[str, int]:

@@ -2,7 +2,7 @@
 
 Each persona has its own random generator, so removing a fault or a persona leaves the rest of the
 run nearly unchanged. A reduction is kept if the run still fails. The result is an `Options` value,
-which maps to a command line that replays the failure.
+which maps to a command line that replays the failure, or for the promise a plan, which is a file.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
+from presence_actors.lab.sim.plan import RunPlan
 from presence_actors.lab.sim.plan_generator import Options, draw_plan
-from presence_actors.lab.sim.run import run_seed
-from presence_actors.lab.sim.verdict import Verdict
+from presence_actors.lab.sim.promise.scenario import Promise
+from presence_actors.lab.sim.run import Run, run_seed
+from presence_actors.lab.sim.verdict import Verdict, Violation
 
-__all__ = ["shrink"]
+__all__ = ["shrink", "shrink_schedule"]
 
 
 def shrink(
@@ -44,6 +46,23 @@ def shrink(
     return _with_fewer_hosts(verdict, options, fails)
 
 
+def shrink_schedule(plan: RunPlan, violation: Violation, *, also_users: bool) -> RunPlan:
+    """Return a plan of the promise with only the lines that it needs to break the same rule."""
+
+    def fails(candidate: RunPlan) -> bool:
+        found = Run(Promise(candidate)).execute().violation
+        return found is not None and found.invariant == violation.invariant
+
+    def with_lines(kept: tuple[int, ...]) -> RunPlan:
+        return replace(plan, schedule=[plan.schedule[number] for number in kept])
+
+    small = with_lines(_fewest((*range(len(plan.schedule)),), lambda few: fails(with_lines(few))))
+    count = len(plan.people)
+    if also_users:
+        count = _least(count, lambda few: fails(replace(small, people=plan.people[:few])))
+    return replace(small, people=plan.people[:count])
+
+
 def _with_fewer_faults(
     verdict: Verdict, options: Options, fails: Callable[[Options], bool]
 ) -> Options:
@@ -54,30 +73,38 @@ def _with_fewer_faults(
     begun = tuple(number for number in kept if faults[number].at_ms <= broke_ms)
     if begun != kept and fails(replace(options, faults=begun)):
         kept = begun
+    return replace(options, faults=_fewest(kept, lambda few: fails(replace(options, faults=few))))
+
+
+def _fewest(kept: tuple[int, ...], fails: Callable[[tuple[int, ...]], bool]) -> tuple[int, ...]:
     size = max(1, len(kept) // 2)
     while size and kept:
         place = 0
         while place < len(kept):
             fewer = kept[:place] + kept[place + size :]
-            if fails(replace(options, faults=fewer)):
+            if fails(fewer):
                 kept = fewer
             else:
                 place += size
         size //= 2
-    return replace(options, faults=kept)
+    return kept
 
 
 def _with_fewer_users(
     verdict: Verdict, options: Options, fails: Callable[[Options], bool]
 ) -> Options:
     people = len(draw_plan(verdict.seed, options).people)
-    step = people // 2
+    return replace(options, people=_least(people, lambda few: fails(replace(options, people=few))))
+
+
+def _least(count: int, fails: Callable[[int], bool]) -> int:
+    step = count // 2
     while step:
-        if people > step and fails(replace(options, people=people - step)):
-            people -= step
+        if count > step and fails(count - step):
+            count -= step
         else:
             step //= 2
-    return replace(options, people=people)
+    return count
 
 
 def _with_fewer_hosts(

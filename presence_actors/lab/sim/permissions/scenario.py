@@ -7,7 +7,7 @@ from typing import Final
 
 from presence_actors.core.grants import Action
 from presence_actors.core.vocabulary import Count, UserStatus
-from presence_actors.lab.sim.nemesis import Injected, Nemesis
+from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.permissions.oracle import (
     PROMISED_MS,
     ROOMS,
@@ -81,9 +81,9 @@ class Permissions(Scenario):
                     self.oracle.report(_COMPLETE, what)
         return self.oracle.violation
 
-    def injected(self) -> list[Injected]:
-        """Return the faults of the nemesis."""
-        return self.nemesis.injected
+    def effects(self) -> list[tuple[str, int]]:
+        """Return those of the nemesis."""
+        return self.nemesis.effects()
 
     def cases(self) -> dict[str, int]:
         """Return the cases of the oracle."""

@@ -16,10 +16,10 @@ from presence_actors.core.commands import WhenGone
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import RequestId, UserId
-from presence_actors.lab.sim.plan import FaultKind, RunPlan, is_gateway
+from presence_actors.lab.sim.plan import RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, STATUS, Record, Trigger
 from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import Fate
+from presence_actors.lab.sim.promise.plans import ends_ms
 
 __all__ = ["Grants"]
 
@@ -58,7 +58,7 @@ class Grants:
         record.kept.update(random.sample(seats, len(seats) // 2))
         self._targets = [*seats, *seats, *((STATUS, user) for _, user in seats)]
         self._targets += [(room, ALL) for room, _ in seats[::2]]
-        self._calm_ms = max((one.at_ms + one.span_ms for one in plan.faults), default=0)
+        self._calm_ms = max(map(ends_ms, plan.schedule), default=0)
         self._slow, self._slow_ms = range(0), _QUICK_MS
         if seats:
             world.after(FRESH_MS, self._grant)
@@ -148,12 +148,7 @@ class Grants:
 
     def _is_kept(self) -> bool:
         """Return whether a trigger that was just saved cannot be lost with its only disk."""
-        now, faults = self._world.elapsed_ms, self._plan.faults
-        is_near = any(
-            one.at_ms - FRESH_MS < now < one.at_ms + one.span_ms + FRESH_MS for one in faults
-        )
-        loses_disk = any(
-            one.kind is FaultKind.MOVE and one.amount != Fate.RETURNS and now < one.at_ms + FRESH_MS
-            for one in faults
-        )
+        now, faults = self._world.elapsed_ms, self._plan.schedule
+        is_near = any(one.at_ms - FRESH_MS < now < ends_ms(one) + FRESH_MS for one in faults)
+        loses_disk = any(one.loses_disk and now < one.at_ms + FRESH_MS for one in faults)
         return not (is_near and loses_disk)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import product
+from itertools import chain
 from random import Random
 from typing import Final
 
@@ -13,8 +13,8 @@ from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
-from presence_actors.lab.sim.nemesis import Injected
-from presence_actors.lab.sim.plan import FaultKind, PlannedFault, RunPlan, is_gateway, node_seats
+from presence_actors.lab.fault_language import Line
+from presence_actors.lab.sim.plan import RunPlan, is_gateway, node_seats
 from presence_actors.lab.sim.promise.grants import Grants
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
@@ -28,8 +28,8 @@ from presence_actors.lab.sim.promise.judge import (
     Loss,
     Record,
 )
-from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import BRIEFLY, Fate, lost_by
+from presence_actors.lab.sim.promise.machines import Fate, Machines
+from presence_actors.lab.sim.promise.plans import ends_ms, machines_of
 from presence_actors.lab.sim.promise.troubles import Troubles
 from presence_actors.lab.sim.promise.workload import (
     Backend,
@@ -54,9 +54,10 @@ _STEP_MS: Final = 250
 _WATCHED_GATEWAYS: Final = 3
 #: Ray gives up no machine during a shorter cut.
 _HARMLESS_MS: Final = 12_000
-#: How long a stuttering machine runs between two stalls.
-_RESPITE_MS: Final = 1_000
-_BRIEF_STALL_MS: Final = 4_000
+#: A rising delay takes this many times itself to build up.
+_RISES: Final = 3
+#: A machine counts as lost if its links lag by this much.
+_LATE_MS: Final = 2_500
 _REBOOT_MS: Final = 30_000
 _BREACHES_SHOWN: Final = 5
 #: `Loss.certain_ms` and `settled_ms` for a link, for a sick machine, and with the quick times.
@@ -76,7 +77,10 @@ class Promise(Scenario):
         self._machines = world = Machines(plan, self.log)
         super().__init__(plan, world)
         self.record = Record(plan.knobs.client_lease_ms, plan.knobs.grace_connection_ms)
-        self._injected: list[Injected] = []
+        self._all = machines_of(plan)
+        #: The lines that have begun, and those that still count as faults.
+        self._begun: list[Line] = []
+        self._running: list[Line] = []
         self._judge = Judge(self.record)
         self._breaches: list[Breach] = []
         self._late: list[Breach] = []
@@ -107,17 +111,14 @@ class Promise(Scenario):
     def steps(self) -> Iterator[int]:
         """Play the faults and up to two more minutes."""
         world, record = self._machines, self.record
-        for fault in self.plan.faults:
-            world.after(fault.at_ms, partial(self._begin, fault))
-        faults = [one for one in self.plan.faults if one.kind is not FaultKind.CLOCK]
-        ends = (
-            one.at_ms + one.span_ms + one.amount * (one.kind is FaultKind.NOTICE) for one in faults
-        )
-        last_ms = max(ends, default=SETTLED_MS)
+        for line in self.plan.schedule:
+            world.after(line.at_ms, partial(self._begin, line))
+        faults = [one for one in self.plan.schedule if one.verb != "clock"]
+        last_ms = max((one.at_ms + self._span_ms(one) for one in faults), default=SETTLED_MS)
         whole_ms = 0
         while world.elapsed_ms <= last_ms or self._is_faulty:
             yield _STEP_MS
-            is_over = all(one.ended_ms is not None for one in self._injected) and world.is_whole
+            is_over = not self._running and world.is_whole
             whole_ms = whole_ms + _STEP_MS if is_over else 0
             if self._is_faulty and self._is_past_lease(whole_ms) and self._has_restarted(whole_ms):
                 self.log("! all machines are back, removed or past their lease")
@@ -158,9 +159,14 @@ class Promise(Scenario):
         what = [f"{one.at} ms, {one.rule}: {one.text}" for one in breaches[:_BREACHES_SHOWN]]
         return Violation(invariant=breaches[0].rule, at_ms=breaches[0].at, what=what)
 
-    def injected(self) -> list[Injected]:
-        """Return the faults of the machines. Each counts as effective."""
-        return self._injected
+    def effects(self) -> list[tuple[str, int]]:
+        """Return the lines that have begun, by the released names of their counters."""
+        names = {"power-off": "move", "kill": "restart-with-disk", "kill again": "crash"}
+        verbs = (
+            "kill" + " again" * (one.every_ms > 0) if one.verb.startswith("kill") else one.verb
+            for one in self._begun
+        )
+        return [(names.get(verb, verb), 0) for verb in verbs]
 
     def cases(self) -> dict[str, int]:
         """Return the cases of the judge."""
@@ -181,141 +187,151 @@ class Promise(Scenario):
     def _is_faulty(self) -> bool:
         return bool(self.record.faults) and self.record.faults[-1][1] == NEVER
 
-    def _begin(self, fault: PlannedFault) -> None:
-        world, injected = self._machines, Injected(fault, self.world.elapsed_ms, hits=1)
-        self._injected.append(injected)
-        if fault.kind is FaultKind.CLOCK:
-            injected.ended_ms = world.elapsed_ms + fault.span_ms
-        else:
-            self._note_loss(fault)
+    def _begin(self, line: Line) -> None:
+        world, machines = self._machines, [self._all[site] for site in line.sites]
+        self._begun.append(line)
+        if line.verb != "clock":
+            self._note_loss(line, machines[0] if machines else self._all[0])
             if not self._is_faulty:
                 self.record.faults.append((world.elapsed_ms, NEVER))
+            self._running.append(line)
+            world.after(self._span_ms(line), partial(self._end, line))
+        self.log(f"! begins: {line.text}")
+        if line.verb in ("cut", "delay"):
+            self._impair_links(line)
+        elif line.verb == "drain":
+            self._drain(line, machines)
+        else:
+            for machine in machines:
+                self._impair_machine(line, machine)
 
-        def end() -> None:
-            self.log(f"! ends: {fault}")
-            injected.ended_ms = world.elapsed_ms
+    def _end(self, line: Line) -> None:
+        self.log(f"! ends: {line.text}")
+        self._running.remove(line)
 
-        self.log(f"! begins: {fault}")
-        impair = self._impair_links if fault.pairs else self._impair_machine
-        {FaultKind.JOIN: self._join, FaultKind.NOTICE: self._drain}.get(fault.kind, impair)(fault)
-        world.after(fault.span_ms, end)
+    def _span_ms(self, line: Line) -> int:
+        """Return for how long a line counts as a fault. A machine that returns needs no time."""
+        is_back = line.verb == "join" and line.sites[0] < self.plan.workers
+        return 0 if is_back else ends_ms(line) - line.at_ms
 
-    def _note_loss(self, fault: PlannedFault) -> None:
+    def _note_loss(self, line: Line, place: NodeName) -> None:
         """End the loss of a single machine, or begin one if all earlier faults have settled."""
         record, now, knobs = self.record, self.world.elapsed_ms, self.plan.knobs
         for loss in record.losses:
             loss.end = min(loss.end, now)
         is_calm = all(end + SETTLED_MS <= now for _, end in record.faults)
-        place = (fault.where or fault.pairs[0])[0]
         if not (is_calm and self._machines.is_spread(zone_of(place))):
             return
-        end, has_short_lease = now + fault.span_ms, knobs.lease_ms <= Knobs().lease_ms
-        is_periodic = fault.kind in (FaultKind.PAUSE, FaultKind.CRASH)
-        is_lossy = fault.kind is FaultKind.LOSS and fault.amount >= _SICK_LOSS
-        keeps_failing = is_lossy or (is_periodic and 0 < fault.amount <= _SICK_PERIOD_MS)
-        if self._is_of_link(fault):
+        end, has_short_lease = ends_ms(line), knobs.lease_ms <= Knobs().lease_ms
+        is_lossy = line.verb == "loss" and line.amount >= _SICK_LOSS
+        is_periodic = line.verb != "power-off" and 0 < line.every_ms <= _SICK_PERIOD_MS
+        if self._is_of_link(line):
             record.losses.append(Loss("", now, end, *_LINK_MS))
-        elif has_short_lease and (machine := lost_by(fault, self.plan)):
+        elif has_short_lease and (machine := self._lost_by(line)):
             # A late machine's last beats still arrive, so its lease ends that much later.
-            is_quick = knobs == Knobs.quick() and fault.kind is not FaultKind.DELAY
+            is_quick = knobs == Knobs.quick() and line.verb != "delay"
             times = _QUICK_MS if is_quick else ()
             record.losses.append(Loss(machine, now, end, *times))
-        elif has_short_lease and self.plan.nodes and keeps_failing:
-            record.losses.append(Loss(place, now, end, *_SICK_MS))
+        elif has_short_lease and self.plan.nodes and (is_lossy or is_periodic):
+            record.losses += [Loss(place, now, end, *_SICK_MS)] * (len(line.sites) == 1)
 
-    def _is_of_link(self, fault: PlannedFault) -> bool:
-        """Return whether a fault strikes one link, in a zone that has a way round it."""
-        zones = {zone_of(end) for pair in fault.pairs for end in pair}
-        return len(fault.pairs) == len(zones) == 1 and self.plan.workers >= MACHINES_MIN
+    def _sides(self, line: Line) -> list[list[NodeName]]:
+        return [[self._all[site] for site in side] for side in line.sides(len(self._all))]
 
-    def _impair_links(self, fault: PlannedFault) -> None:
-        world, one_way = self._machines, bool(fault.amount)
-        side, other = (dict.fromkeys(pair[end] for pair in fault.pairs) for end in (0, 1))
-        cut = Cut(side, other, world.elapsed_ms, world.elapsed_ms + fault.span_ms)
-        if self._is_of_link(fault):
+    def _lost_by(self, line: Line) -> NodeName | None:
+        """Return the one machine that a line takes from all others for its whole length."""
+        is_stop = line.verb in ("power-off", "pause") and not line.every_ms
+        if is_stop or line.verb == "cut" or (line.verb == "delay" and line.amount >= _LATE_MS):
+            side, other = self._sides(line) if is_stop else sorted(self._sides(line), key=len)
+            if len(other) + 1 == len(self._all):
+                return side[0]
+        return None
+
+    def _is_of_link(self, line: Line) -> bool:
+        """Return whether a line strikes one link, in a zone that has a way round it."""
+        ends = [*chain(*self._sides(line))] if line.verb in ("cut", "delay") else []
+        is_link = len(ends) == 2 and zone_of(ends[0]) == zone_of(ends[1])  # noqa: PLR2004
+        return is_link and self.plan.workers >= MACHINES_MIN
+
+    def _is_between_zones(self, line: Line) -> bool:
+        sides = self._sides(line) if line.verb in ("cut", "delay") else [[], []]
+        zones = [{*map(zone_of, side)} for side in sides]
+        return all(zones) and zones[0].isdisjoint(zones[1])
+
+    def _impair_links(self, line: Line) -> None:
+        world, one_way, span_ms = self._machines, line.is_one_way, self._span_ms(line)
+        side, other = self._sides(line)
+        cut = Cut(side, other, line.at_ms, line.end_ms)
+        if self._is_of_link(line):
             self._troubles.links.append(cut)
         else:
             self.record.cuts.append(cut)
             for machine in min(side, other, key=len):
-                self._troubles.note_outage(machine, fault.span_ms)
+                self._troubles.note_outage(machine, span_ms)
         self._troubles.note_failover()
 
         def heal() -> None:
             cut.end += world.end_cut(cut, one_way=one_way)
 
-        if fault.kind is FaultKind.DELAY:
-            ramp_ms = 3 * int(fault.amount) if fault.at_ms % 2 else 1
-            world.lag(cut, int(fault.amount), one_way=bool(fault.at_ms % 3), ramp_ms=ramp_ms)
+        if line.verb == "delay":
+            ramp_ms = _RISES * int(line.amount) if line.is_rising else 1
+            world.lag(cut, int(line.amount), one_way=one_way, ramp_ms=ramp_ms)
         else:
             world.begin_cut(cut, one_way=one_way)
-            world.after(fault.span_ms, heal)
+            world.after(span_ms, heal)
 
-    def _impair_machine(self, fault: PlannedFault) -> None:
-        world, machine, span_ms = self._machines, fault.where[0], fault.span_ms
-        period_ms = int(fault.amount) or span_ms
-        if fault.kind is FaultKind.CLOCK:
-            world.set_clock(machine, ahead_ms=int(fault.amount))
-            world.after(span_ms, partial(world.set_clock, machine, ahead_ms=0))
+    def _impair_machine(self, line: Line, machine: NodeName) -> None:
+        world, span_ms = self._machines, self._span_ms(line)
+
+        def each_time(impair: Callable[[int], None]) -> None:
+            for begin, end in line.spans:
+                world.after(begin - line.at_ms, partial(impair, min(end - begin, span_ms)))
+
+        match line.verb:
+            case "clock":
+                world.set_clock(machine, ahead_ms=int(line.amount))
+                world.after(span_ms, partial(world.set_clock, machine, ahead_ms=0))
+            case "overload":
+                world.overload(machine, span_ms)
+                self._troubles.note_overload(zone_of(machine), span_ms)
+            case "join":
+                if machine in world.absent:
+                    world.join(machine)
+            case "power-off":
+                each_time(partial(self._power_off, line, machine))
+            case "pause":
+                each_time(partial(world.stand_still, machine))
+                self._troubles.strike(machine, span_ms, repeats=line.every_ms > 0)
+            case "loss":
+                world.lose_packets(machine, line.amount, span_ms)
+                self._troubles.strike(machine, span_ms, repeats=True)
+            case verb:
+                gateway, worker = node_seats(machine)
+                whole = [worker] if self.plan.nodes else [gateway, worker]
+                for seat in {"kill-gateway": [gateway], "kill-worker": [worker]}.get(verb, whole):
+                    each_time(partial(self._crash, seat, line.every_ms or span_ms))
+
+    def _power_off(self, line: Line, machine: NodeName, span_ms: int) -> None:
+        world, fate = self._machines, Fate.REMOVED if line.is_removed else Fate.RETURNS
+        if machine in world.absent:
             return
-        if fault.kind is FaultKind.OVERLOAD:
-            for one in fault.where:
-                world.overload(one, span_ms)
-            self._troubles.note_overload(zone_of(machine), span_ms)
-            return
-        if fault.kind is FaultKind.MOVE:
-            fate = Fate(int(fault.amount))
-            if fate is Fate.GONE and not world.is_spread(zone_of(machine)):
-                fate = Fate.RETURNS
-            world.power_off(machine)
-            world.after(span_ms, partial(world.power_on, machine, fate))
-        elif fault.kind is FaultKind.PAUSE:
-            for at_ms in range(0, span_ms, period_ms):
-                still_ms = period_ms - _RESPITE_MS * bool(fault.amount)
-                still_ms = _BRIEF_STALL_MS if fault.topology == BRIEFLY else still_ms
-                world.after(
-                    at_ms, partial(world.stand_still, machine, min(span_ms - at_ms, still_ms))
-                )
-        elif fault.kind is FaultKind.LOSS:
-            world.lose_packets(machine, fault.amount, span_ms)
-        else:
-            seats = [node_seats(machine)[fault.at_ms % 2]]
-            if len(fault.where) > 1:
-                seats = [seat for one in fault.where for seat in node_seats(one)]
-            for seat, at_ms in product(seats, range(0, span_ms, period_ms)):
-                down_ms = period_ms // 2 if fault.amount else span_ms
-                world.after(at_ms, partial(self._crash, seat, down_ms, period_ms))
-            return
-        repeats = fault.kind is FaultKind.LOSS or (
-            fault.kind is FaultKind.PAUSE and fault.amount > 0
-        )
-        self._troubles.strike(machine, span_ms, repeats=repeats)
+        if line.loses_disk and not line.is_removed and world.is_spread(zone_of(machine)):
+            fate = Fate.GONE
+        world.power_off(machine)
+        world.after(span_ms, partial(world.power_on, machine, fate))
+        self._troubles.strike(machine, span_ms)
 
-    def _join(self, fault: PlannedFault) -> None:
-        world, machine, period_ms = self._machines, fault.where[0], int(fault.amount)
-
-        def flap() -> None:
-            world.power_off(machine)
-            world.after(period_ms, partial(world.power_on, machine))
-            self._troubles.strike(machine, period_ms)
-
-        world.join(machine)
-        for at_ms in range(period_ms, fault.span_ms, 2 * period_ms) if period_ms else ():
-            world.after(at_ms, flap)
-
-    def _drain(self, fault: PlannedFault) -> None:
+    def _drain(self, line: Line, machines: list[NodeName]) -> None:
         """Demand that the machines are empty at their deadline, unless an outage is near."""
-        world, begin, off_ms = self._machines, self.world.elapsed_ms, int(fault.amount)
-        machines = [one for one in fault.where if one not in world.off]
+        world, span_ms = self._machines, self._span_ms(line)
         is_excused = any(
-            one.at_ms < begin + fault.span_ms and begin < one.at_ms + one.span_ms + SETTLED_MS
-            for one in self.plan.faults
-            if one.kind is not FaultKind.NOTICE and (one.kind is not FaultKind.JOIN or one.amount)
+            one.at_ms < line.end_ms and line.at_ms < ends_ms(one) + SETTLED_MS
+            for one in self.plan.schedule
+            if one.verb not in ("drain", "join")
         )
 
         def end(machine: NodeName) -> None:
             if world.end_notice(machine):
-                if off_ms:
-                    world.after(off_ms, partial(self._rejoin, machine))
                 return
             if not is_excused:
                 text = f"{machine} is switched off with a node or a file"
@@ -324,17 +340,11 @@ class Promise(Scenario):
             self._troubles.strike(machine, _REBOOT_MS)
             world.after(_REBOOT_MS, partial(world.power_on, machine))
 
-        for machine in machines:
-            world.give_notice(machine, fault.span_ms)
-            world.after(fault.span_ms, partial(end, machine))
+        for machine in (one for one in machines if one not in world.off):
+            world.give_notice(machine, span_ms)
+            world.after(span_ms, partial(end, machine))
 
-    def _rejoin(self, machine: NodeName) -> None:
-        """Bring a drained machine back. Its node moves home, which is a change like a join."""
-        if not self._is_faulty:
-            self.record.faults.append((self.world.elapsed_ms, NEVER))
-        self._machines.join(machine)
-
-    def _crash(self, seat: NodeName, down_ms: int, period_ms: int) -> None:
+    def _crash(self, seat: NodeName, period_ms: int, down_ms: int) -> None:
         """Kill a process on whichever machine it runs by now."""
         world = self._machines
         self._troubles.strike(world.place_of(world.processes[seat]), period_ms)
@@ -368,12 +378,11 @@ class Promise(Scenario):
             for stay in stays
             for calm in [max((end for _, end in self.record.faults if end <= since_ms), default=0)]
         ) or (device is hiding.device and stays[-1].begin < hiding.begin and not self._is_faulty)
-        coming = [one for one in self.plan.faults if one.at_ms + one.span_ms >= since_ms]
+        coming = [one for one in self.plan.schedule if ends_ms(one) >= since_ms]
         until_ms, is_harmless = now + FRESH_MS, True
         for one in coming:
-            if one.at_ms <= until_ms and one.kind is not FaultKind.CLOCK:
-                until_ms = max(until_ms, one.at_ms + one.span_ms + 2 * FRESH_MS)
-                is_between_zones = one.topology.startswith("zone")
-                is_short = one.kind is FaultKind.CUT and one.span_ms < _HARMLESS_MS
-                is_harmless &= is_between_zones or is_short
+            if one.at_ms <= until_ms and one.verb != "clock":
+                until_ms = max(until_ms, ends_ms(one) + 2 * FRESH_MS)
+                is_short = one.verb == "cut" and self._span_ms(one) < _HARMLESS_MS
+                is_harmless &= is_short or self._is_between_zones(one)
         return is_known and is_harmless

@@ -18,7 +18,7 @@ from presence_actors.config import FOREVER_MS
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.lab.sim.cluster.network import Cut, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.nemesis import Injected, Nemesis
+from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.plan import Change, FaultKind, RunPlan
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.swarm import command_checks, end_checks, replica_checks, watcher_checks
@@ -84,9 +84,9 @@ class Swarm(Scenario):
         """Run the final checkers."""
         return self.checkers.end()
 
-    def injected(self) -> list[Injected]:
-        """Return the faults of the nemesis."""
-        return self.nemesis.injected
+    def effects(self) -> list[tuple[str, int]]:
+        """Return those of the nemesis."""
+        return self.nemesis.effects()
 
     def cases(self) -> dict[str, int]:
         """Return the cases of the checkers."""
