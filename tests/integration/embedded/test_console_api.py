@@ -95,7 +95,7 @@ async def test_no_other_scope_opens_them_and_a_link_neither_writes_nor_lasts():
         await app.until("/v1/explain?user=support", link, lambda text: '"revoked_up_to": 1' in text)
         for path in ROUTES:
             await app.get(path, mint("shop", key=KEY, scopes=others), status=403)
-            await app.get(path, revoked, status=403 if path == "/v1/zone" else 401)
+            await app.get(path, revoked, status=401)
             await app.get(path, link)
         await app.get("/v1/users/ann/sessions", link, method="DELETE", status=401)
         await app.get("/v1/heartbeat", link, method="POST", status=401)
