@@ -88,7 +88,9 @@ def issued(monkeypatch) -> dict[str, int]:
     """Date all tokens long ago. A test can set a later time for a user's further connections."""
     times: dict[str, int] = {}
     monkeypatch.setattr(
-        world_module, "Identity", lambda ns, user: Identity(ns, user, issued=times.get(user, 1_000))
+        world_module,
+        "Identity",
+        lambda ns, user, **claims: Identity(ns, user, issued=times.get(user, 1_000), **claims),
     )
     return times
 

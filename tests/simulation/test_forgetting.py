@@ -49,7 +49,7 @@ def issued(monkeypatch) -> dict[str, int]:
     monkeypatch.setattr(
         world_module,
         "Identity",
-        lambda namespace, user: Identity(namespace, user, issued=times.get(user, 1_000)),
+        lambda ns, user, **claims: Identity(ns, user, issued=times.get(user, 1_000), **claims),
     )
     return times
 

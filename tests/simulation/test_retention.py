@@ -32,7 +32,9 @@ GONE_MS = KEPT_MS + LIMITED.unreachable_ms_max + DROP_MS
 @pytest.fixture(autouse=True)
 def guests_are_ephemeral(monkeypatch) -> None:
     monkeypatch.setattr(
-        world_module, "Identity", lambda ns, user: Identity(ns, user, ephemeral="guest" in user)
+        world_module,
+        "Identity",
+        lambda ns, user, **claims: Identity(ns, user, ephemeral="guest" in user, **claims),
     )
 
 

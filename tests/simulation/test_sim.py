@@ -288,7 +288,8 @@ def test_regression_seeds_keep_their_plans() -> None:
         for plan in plans
     ]
     assert not any(plan.nodes for plan in plans)
-    assert zlib.crc32(msgspec.json.encode(parts)) == 2_025_408_914
+    encoded = msgspec.json.encode(parts).replace(b',"visible_in":[]', b"")  # A later field.
+    assert zlib.crc32(encoded) == 2_025_408_914
 
 
 def test_both_forms_are_drawn_with_one_to_four_shards() -> None:
