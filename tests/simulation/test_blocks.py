@@ -251,3 +251,20 @@ def test_a_node_that_restarts_behind_a_cut_gets_the_rules_before_it_notices_the_
     world.kill(NodeName("a/w0"), restart_after_ms=100)
     world.run(2_000)
     assert world.worker(0).replica(0).maps()[1].get(("default/user:eve", "eve", "hides/ann"))
+
+
+@pytest.mark.slow
+def test_a_revocation_crosses_two_unsynced_replicas_that_are_cut_apart() -> None:
+    world = World(ClusterConfig(nodes=2, shards=1), seed=1, disks=True)
+    world.run(3_000)
+    world.cut(["a/w0"], ["a/w1"])
+    for name in ("a/w0", "a/w1"):
+        world.kill(name, restart_after_ms=100)
+    world.run(10_000)
+    devices = [world.client("ann", gateways=[gateway]) for gateway in (0, 1)]
+    world.run(2_000)
+    connected = [world.processes[name].clients.copy() for name in ("a/g0", "a/g1")]
+    assert [len(one) for one in connected] == [1] * len(devices)
+    done(world, "a/g1", Revoke("ann"))
+    world.run(5_000)
+    assert world.processes["a/g0"].clients.keys().isdisjoint(connected[0])

@@ -165,10 +165,11 @@ class Upstream:
     def relay_request(self, other: NodeId, *, is_new: bool) -> tuple[VersionVector, int] | None:
         """Return what to ask another replica of the shard for, if ours may not reach it.
 
-        A replica that `is_new` has not had the time to notice that.
+        A replica that `is_new` has not had the time to notice that. Ours need not be synced: two
+        that have restarted apart stay unsynced, and each stores revocations meanwhile.
         """
         name = name_of(other)
-        if not self.health.is_current or name == self.worker or name not in self.candidates:
+        if not self.attached or name == self.worker or name not in self.candidates:
             return None
         if not is_new and all(name_of(origin) != name for origin in self.health.reach.origins):
             return None
@@ -176,7 +177,7 @@ class Upstream:
 
     def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
         """Forward another replica's answer to ours, unless it is repeated or out of order."""
-        if self.health.is_current and start == self._relayed.get(other, 0):
+        if self.attached and start == self._relayed.get(other, 0):
             self._relayed[other] = end
             self.queue.forward(DURABLE, records)
 
