@@ -53,6 +53,15 @@ def test_a_connected_user_needs_a_mark_to_be_absent_even_during_a_fault(interfac
     assert broken(record, interface, {0: MAYBE_ABSENT, 221: PRESENT}) == [("lasting mark", 220)]
 
 
+@pytest.mark.parametrize(("marked_ms", "rules"), [(500, []), (501, ["lasting mark"])])
+def test_a_watcher_that_resumes_has_marks_only_until_its_answer(marked_ms, rules) -> None:
+    record, stays = record_of(), [Stay("x", 0, 199 * S), Stay("y", 200 * S)]
+    record.screens = [screen := Screen("the watcher", NATIVE, user="bob", stays=stays)]
+    for at, look in {0: ABSENT, 200 * S: MAYBE_ABSENT, 200 * S + marked_ms: ABSENT}.items():
+        screen.show(at, STATUS, {"ann": look})
+    assert [breach.rule for breach in Judge(record).breaches()] == rules
+
+
 @pytest.mark.parametrize("interface", [HTTP, WEBHOOK])
 def test_a_response_or_a_webhook_is_judged_at_its_moment(interface) -> None:
     record = record_of(Stay("x", 10 * S))
