@@ -178,8 +178,12 @@ def restart(ray: SharedRay, crowd: Crowd, name: str, node: Actor) -> None:
 
 @pytest.mark.parametrize("older", ["node", "neighbour"])
 def test_a_neighbour_that_fills_the_memory_dies_and_the_node_lives(ray, crowd, older) -> None:
-    """Ray kills the newest first, whatever its size. Such a node must be started again."""
-    name, node = min(ray.nodes().items())
+    """Ray kills the newest first, whatever its size. Such a node must be started again.
+
+    Before all others it kills the supervisor, whose wait to shrink the pool would then begin anew.
+    """
+    supervised = {one.host for name, one in ray.actors().items() if name.startswith("supervisor")}
+    name, node = min(pair for pair in ray.nodes().items() if pair[1].host not in supervised)
     host = node.host
     ray.head.shell(f"python neighbours.py move-in {ray.ray_node(host)}")
     if older == "neighbour":
