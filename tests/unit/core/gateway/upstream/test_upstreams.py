@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from crdt import VersionVector
 from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Beat, BeatAck, Reach, Segment
@@ -50,7 +51,10 @@ def test_a_beat_names_the_stream_and_its_confirmed_attachments() -> None:
     """The worker thus detects a lost attachment. An unconfirmed one may still be in flight."""
     trial = standing()
     beat = partial(Beat, lacks=(SHARD,))
-    assert trial.runs(BEAT) == {name(W0): [beat(1, [SHARD], BEAT)], name(W1): [beat(0, [], BEAT)]}
+    assert trial.runs(BEAT) == {
+        name(W0): [beat(1, [SHARD], BEAT)],
+        name(W1): [beat(0, [], BEAT, relays={SHARD: (VersionVector(), 0)})],
+    }
     trial.moves()
     assert trial.runs(2 * BEAT) == {
         name(W0): [beat(0, [], 2 * BEAT)],
