@@ -593,7 +593,7 @@ class Client extends Emitter {
     const instead = granted && { type: "set", topic, ...granted }
     const meta = this._meta(topic, before)
     if (meta) {
-      const since = (granted ? granted.since : this.#joinsSent.get(topic)) ?? this._now
+      const since = (granted ? granted.since : this.#joinsSent.get(topic)) ?? this.welcome.server_ms
       this.#requests.enqueue({ type: "set", topic, meta, since }, waiting, instead)
     } else {
       // Another gateway may hold the entry for the grace period. Take it over and end it at once.
