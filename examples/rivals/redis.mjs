@@ -1,5 +1,6 @@
 #!/usr/bin/env node
-// Redis with TTLs: each record is a key, which its server refreshes at a third of its TTL.
+// Redis with TTLs: each record is a key, which its server refreshes at a third of its TTL, or
+// every --refresh.
 // Servers read a key when Redis announces its change or its expiry. After a lost connection, they
 // write all their keys at once, and read all others.
 import { setTimeout as sleep } from "node:timers/promises"
@@ -11,7 +12,7 @@ import { serveUnguarded } from "./lib/unguarded.mjs"
 const EVENTS = ["__keyevent@0__:set", "__keyevent@0__:expired"]
 const REFILL_MS = 3_000
 
-run(ttlOption(30), async (server, { ttl }) => {
+run({ ...ttlOption(30), refresh: { usual: "0s", least: "0s" } }, async (server, { ttl, refresh: everyMs }) => {
   // With the usual effort, Redis would announce an expiry seconds late.
   startRedis(server, "--notify-keyspace-events", "E$x", "--active-expire-effort", "10")
   const [redis, subscriber] = await Promise.all([server, server].map(connectRedis))
@@ -32,7 +33,7 @@ run(ttlOption(30), async (server, { ttl }) => {
 
   async function refresh(each) {
     await Promise.all([...server.records.values()].map(each))
-    refreshAt = performance.now() + ttl / 3
+    refreshAt = performance.now() + (everyMs || ttl / 3)
   }
 
   async function restore() {

@@ -7,40 +7,46 @@ import { Server } from "./server.mjs"
 const UNITS_MS = { ms: 1, s: 1_000, m: 60_000, min: 60_000 }
 
 /**
- * Runs the adapter. `times` has each option as `name: { usual, least }`, with values such as "30s".
- * `serve(server, times)` is the rival's part, and gets the options in milliseconds.
+ * Runs the adapter of a rival that builds on lib/server.mjs. `options` has each time as
+ * `name: { usual, least }`, with values such as "30s", and each count as `name: { usual, choices }`.
+ * `serve(server, values)` is the rival's part, and gets times in milliseconds.
  */
-export function run(times, serve) {
+export const run = (options, serve) => runProduct(options, (place, values) => serve(new Server(place), values))
+
+/** The same for a rival with a server of its own, and perhaps a protocol: see `open` in lib/driver.mjs. */
+export function runProduct(options, serve, open) {
   // In a run of minutes, optimizing the code takes more time than it saves.
   setFlagsFromString("--no-opt")
-  const { verb, number, addresses, timesMs } = readCommand(times)
+  const { verb, number, addresses, values } = readCommand(options)
   const facts = JSON.parse(process.env.PRESENCE_EXPERIMENT ?? "{}")
   const { zones = addresses.map((_, site) => site), pinned = false, grace_s: graceS = 15 } = facts
-  if (verb === "drive") return drive({ users: number, addresses, pinned })
-  return serve(new Server({ site: number, addresses, zones, graceMs: graceS * 1_000 }), timesMs)
+  if (verb === "drive") return drive({ users: number, addresses, pinned, open })
+  return serve({ site: number, addresses, zones, graceMs: graceS * 1_000 }, values)
 }
 
 /** Returns the option `--ttl`, for which the variable RIVAL_TTL_S may stand in. */
 export const ttlOption = (seconds) => ({ ttl: { usual: `${process.env.RIVAL_TTL_S ?? seconds}s`, least: "2s" } })
 
-function readCommand(times) {
-  const names = Object.keys(times)
+function readCommand(known) {
+  const names = Object.keys(known)
   try {
     const options = Object.fromEntries(names.map((name) => [name, { type: "string" }]))
-    const { values, positionals } = parseArgs({ options, allowPositionals: true })
-    const timesMs = Object.fromEntries(names.map((name) => [name, readTime(name, values[name], times[name])]))
+    const { values: given, positionals } = parseArgs({ options, allowPositionals: true })
+    const values = Object.fromEntries(names.map((name) => [name, readOption(name, given[name], known[name])]))
     const [verb, number, ...addresses] = positionals
     if (verb !== "serve" && verb !== "drive") throw new Error("This is an adapter for `presence experiment --system`.")
-    return { verb, number: Number(number), addresses, timesMs }
+    return { verb, number: Number(number), addresses, values }
   } catch (error) {
-    const known = names.map((name) => `--${name} ${times[name].usual}`).join(", ")
-    console.error(`${error.message}\n${known ? `Its options, with their defaults: ${known}` : "It has no options."}`)
+    const usual = names.map((name) => `--${name} ${known[name].usual}`).join(", ")
+    console.error(`${error.message}\n${usual ? `Its options, with their defaults: ${usual}` : "It has no options."}`)
     process.exit(2)
   }
 }
 
-function readTime(name, given, { usual, least }) {
+function readOption(name, given, { usual, least, choices }) {
   const text = given ?? usual
+  if (choices?.includes(Number(text))) return Number(text)
+  if (choices) throw new Error(`--${name} must be ${choices.join(" or ")}, and is "${text}".`)
   if (Number.isNaN(toMs(text))) throw new Error(`--${name} must be a time such as 30s or 2m, and is "${text}".`)
   if (toMs(text) < toMs(least)) throw new Error(`--${name} must be at least ${least}, and is ${text}.`)
   return toMs(text)

@@ -1,4 +1,4 @@
-// Three members of etcd, and a client that keeps a copy of all servers' records by a watch.
+// The members of etcd, and a client that keeps a copy of all servers' records by a watch.
 //
 // A server's keys are `s/ID/KEY` for each record, and `s/ID/beat` with the time of its last write.
 // It writes them in one transaction, so a fresh beat vouches for the records beside it. The beat
@@ -22,17 +22,16 @@ const isSame = (one, other) => one.at === other?.at && one.epoch === other.epoch
 
 export const etcdVersion = () => `etcd ${programVersion("etcd")}`
 
-/** Returns the site of each member, spread over as many zones as there are. */
-export function memberSites(zones) {
-  const firsts = [...new Set(zones)].map((zone) => zones.indexOf(zone))
-  if (firsts.length >= 3) return firsts.slice(0, 3)
-  if (firsts.length === 2 && firsts[1] > 1) return [0, 1, firsts[1]]
-  return [0, 1, 2].map((member) => member % zones.length)
+/** Returns the site of each member. The zones take turns, and a site gets a second one last. */
+function memberSites(zones, count) {
+  const place = (site) => site - zones.indexOf(zones[site])
+  const sites = [...zones.keys()].sort((one, other) => place(one) - place(other))
+  return Array.from({ length: count }, (_, member) => sites[member % sites.length]).sort()
 }
 
 /** Starts this site's members, whose data stay in the working folder. Returns all members. */
-function startMembers({ site, addresses, zones }) {
-  const members = memberSites(zones).map((at, number) => ({
+function startMembers({ site, addresses, zones }, count) {
+  const members = memberSites(zones, count).map((at, number) => ({
     name: `m${number}`,
     isLocal: at === site,
     clientUrl: `http://${addresses[at]}:${2379 + 10 * number}`,
@@ -111,9 +110,9 @@ export class Store {
   #revision = 0
   #onRevision = () => {}
 
-  constructor(server) {
+  constructor(server, members = 3) {
     this.#server = server
-    this.#members = startMembers(server)
+    this.#members = startMembers(server, members)
   }
 
   /** Waits until a member has a quorum. After a failed call, it looks for one anew. */
@@ -155,7 +154,7 @@ export class Store {
       })),
     })
     if (succeeded) return this.#orDisconnect(within(CALL_MS, this.#reach(Number(header.revision))))
-    this.#disconnect()
+    this.disconnect()
     throw new Error("the copy was outdated")
   }
 
@@ -170,13 +169,13 @@ export class Store {
 
   #orDisconnect(promise) {
     return promise.catch((error) => {
-      this.#disconnect()
+      this.disconnect()
       throw error
     })
   }
 
-  #disconnect() {
-    this.#watch.destroy()
+  disconnect() {
+    this.#watch?.destroy()
     this.#member = undefined
     this.#renewAt = 0
   }
