@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import pairwise, permutations, product
+from random import Random
 from string import ascii_lowercase
 from typing import Final
 
@@ -51,6 +52,10 @@ class Distribution(StrEnum):
     EXPONENTIAL = "exponential"
     #: From zero to twice the mean.
     UNIFORM = "uniform"
+
+    def draw(self, mean: float, random: Random) -> float:
+        """Return one delay."""
+        return mean * (random.uniform(0, 2) if self is self.UNIFORM else random.expovariate(1))
 
 
 class BadLine(ConfigError):

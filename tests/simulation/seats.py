@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import count
+from string import ascii_lowercase
 
 from msgspec.structs import replace
 
@@ -17,8 +18,7 @@ from presence_actors.core.grants import Names
 from presence_actors.core.ids import user_topic, zone_of
 from presence_actors.core.vocabulary import Bye, Set, Unset
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.promise.judge import Cut
-from presence_actors.lab.sim.promise.machines import Machines
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.promise.plans import plan_of
 from presence_actors.wire.native import encode_client
 
@@ -33,6 +33,11 @@ def table_of(user: str) -> str:
     return f"room:table-of-{user}"
 
 
+def letters(world: Machines, *machines: str) -> str:
+    """Return machines as the sites of a fault's line."""
+    return " ".join(ascii_lowercase[world.sites.index(one)] for one in machines)
+
+
 @dataclass
 class Post:
     at_ms: int
@@ -44,8 +49,8 @@ class Club(Machines):
     """Machines with default times. Each player has her own table, and all act alike."""
 
     def __init__(self, zones: str = "a", *, machines: int = 3, shards: int = 4, **knobs: int):
-        plan = plan_of(zones=len(zones), nodes=machines)
-        super().__init__(replace(plan, shards=shards, knobs=Knobs(**knobs)))
+        plan = replace(plan_of(nodes=machines), shards=shards, knobs=Knobs(**knobs))
+        super().__init__(plan.config(has_webhook=True), zones=zones)
         self.check_every = self.encode_every = 2_000
         self.posts: list[Post] = []
         #: Says whether the app accepts a webhook of either kind.
@@ -146,9 +151,7 @@ class Club(Machines):
     # Faults, and what must follow.
 
     def part(self, side: list[str], span_ms: int) -> None:
-        cut = Cut(side, [one for one in self._all if one not in side], self.elapsed_ms)
-        self.begin_cut(cut)
-        self.after(span_ms, lambda: self.end_cut(cut))
+        self.impair(f"cut {letters(self, *side)} for {span_ms}ms")
 
     def restart(self, names: list[str] = ZONE, down_ms: int = 100) -> None:
         for name in names:

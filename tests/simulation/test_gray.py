@@ -19,9 +19,9 @@ from presence_actors.core.session.interface import MessageCame
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Listen, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.network import Frame
-from presence_actors.lab.sim.promise.judge import Cut
+from presence_actors.lab.sim.cluster.tcp import LinkFault
 from tests.long_runs import long_cases
-from tests.simulation.seats import Club, S
+from tests.simulation.seats import Club, S, letters
 from tests.simulation.steering import ROOM, status_frames
 
 pytestmark = pytest.mark.simulation
@@ -80,17 +80,17 @@ class Site(Club):
             tab.vanish()
         return self.run_until(posted, within_ms)
 
-    def break_link(self, one: int, other: int, kind: str = "broken") -> Cut:
-        cut = Cut([f"a/w{one}"], [f"a/w{other}"], self.elapsed_ms)
-        if kind == "late":
-            self.lag(cut, 5 * S, one_way=False, ramp_ms=15 * S)
-        else:
-            self.begin_cut(cut, one_way=kind == "one way")
-        return cut
+    def break_link(self, one: int, other: int, kind: str = "broken") -> LinkFault:
+        lines = {
+            "broken": "cut {} | {}",
+            "one way": "cut {} -> {}",
+            "late": "delay 5s {} | {} rising",
+        }
+        return self.impair(lines[kind].format(*letters(self, f"a/w{one}", f"a/w{other}").split()))
 
     def sicken(self, machine: str, kind: str, span_ms: int, *, period_ms: int = 20 * S) -> None:
         if kind == "loses packets":
-            self.lose_packets(machine, 0.4, span_ms)
+            self.impair(f"loss 40% {letters(self, machine)} for {span_ms}ms")
             return
         strike = self.stand_still if kind == "stalls" else self.crash
         for at_ms in range(0, span_ms, period_ms):
@@ -122,8 +122,7 @@ def test_a_broken_link_causes_no_mark_and_delays_no_leave(kind: str) -> None:
     site.run(8 * S)
     assert site.reports(tabs)
     assert ([*map(marks, watchers)], site.sent_away, site.detours > 0) == ([0, 0, 0], set(), True)
-    cut.end = site.elapsed_ms
-    site.end_cut(cut, one_way=kind == "one way")
+    site.tcp.end(cut)
     site.run(8 * S)  # A late link first empties its queue.
     before = site.detours
     site.run(2 * S)
@@ -142,7 +141,7 @@ def test_a_message_goes_round_once_also_while_the_link_breaks_and_heals() -> Non
         if number == 10:
             cut = site.break_link(*ends, "one way")
         elif number == 80:
-            site.end_cut(cut, one_way=True)
+            site.tcp.end(cut)
         ann.ask(Speak(topic=ROOM, event="line", payload=number))
         site.run(100)
     heard = [one.frame.payload for _, one in bob.told if isinstance(one, MessageCame)]
@@ -170,7 +169,7 @@ def test_a_broken_link_to_the_head_costs_one_restart_after_the_repair() -> None:
     site.run(60 * S)
     assert site.reports(tabs)
     assert (marks(alice), {one.node for one in site.running}) == (0, before)
-    site.end_cut(cut)
+    site.tcp.end(cut)
     site.run(20 * S)
     assert {one.name for one in site.running if one.node not in before} == {"a/g1", "a/w1"}
     assert is_certain(alice)
@@ -210,7 +209,7 @@ def test_a_sick_machine_loses_its_lease_until_it_is_steady(kind: str) -> None:
 def test_a_machine_with_rare_outages_stays_out_for_as_long_as_it_loses_packets() -> None:
     site = Site()
     alice, _, certain = site.watch(0), site.tabs(2), []
-    site.lose_packets("a/w2", 0.3, 300 * S)
+    site.impair("loss 30% c for 300s")
     for _ in range(300):
         site.run(S)
         certain.append(is_certain(alice))

@@ -19,9 +19,10 @@ from presence_actors.core.online import OnlinePage, Sources, Walk
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Quality, Set
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.promise.judge import STATUS, Cut, Look, Record
+from presence_actors.lab.sim.promise.judge import STATUS, Look, Record
 from presence_actors.lab.sim.promise.plans import ROOMS
 from presence_actors.lab.sim.promise.workload import Native, Stream
+from tests.simulation.seats import letters
 from tests.simulation.test_lost_machines import webhooks
 from tests.simulation.test_promise import USERS, looks, sign_in, watcher
 from tests.simulation.test_sick_machine import MACHINES, machines
@@ -105,9 +106,7 @@ class Case:
         world, cuts = self.world, []
         if hindrance == "lapsed":
             world.run(6_000)
-            cuts = [Cut([one], {*MACHINES} - {one}, world.elapsed_ms) for one in MACHINES]
-            for cut in cuts:
-                world.begin_cut(cut)
+            cuts = [world.impair(f"cut {letters(world, one)}") for one in MACHINES]
         while self.second < until_s:
             if hindrance == "refused":
                 world.tell(self.far, ClientTurnedAway(0))
@@ -115,7 +114,7 @@ class Case:
                 world.stall(2_000)
             self.run(100 if hindrance == "starved" and self.second >= 5 else 1_000)
         for cut in cuts:
-            world.end_cut(cut)
+            world.tcp.end(cut)
 
     def let_in(self) -> None:
         for client in self.clients[:-1]:
@@ -224,10 +223,9 @@ def test_it_does_not_matter_which_machines_are_lost(
 def test_a_replica_that_restarted_earlier_behind_a_cut_waits_from_the_loss_of_the_others() -> None:
     case = Case()
     world, early = case.world, case.owners[1]
-    world.begin_cut(cut := Cut([early], {*MACHINES} - {early}, world.elapsed_ms))
+    world.impair(f"cut {letters(world, early)} for 12s")
     world.crash(early, 100)
     world.run(12_000)
-    world.end_cut(cut)
     case.lose("gateway")
     case.hinder("none", until_s=74)
     assert not any(case.gone_for.values())
@@ -270,7 +268,7 @@ def test_one_sick_gateway_beside_healthy_ones_delays_only_its_own_sessions(sickn
             world.after(at_ms, partial(world.stand_still, sick, 1_000))
         world.run(15_000)
     else:
-        world.begin_cut(Cut([sick], others, world.elapsed_ms))
+        world.impair(f"cut {letters(world, sick)} | {letters(world, *others)}")
         world.run(25_000)
     assert world.gateway(int(sick[-1]))._gateway.returns.report(world.now)[1]
     case.lose(loss)

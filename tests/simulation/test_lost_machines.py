@@ -11,8 +11,9 @@ from crdt.hlc import stamp_wall
 from presence_actors.core.commands import Hide
 from presence_actors.core.events import NoticeAnswered, QueryReceived
 from presence_actors.core.vocabulary import Bye, Intent
-from presence_actors.lab.sim.promise.judge import Cut, Look
+from presence_actors.lab.sim.promise.judge import Look
 from tests.long_runs import long_cases, variants
+from tests.simulation.seats import letters
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
 from tests.simulation.test_sick_machine import MACHINES, machines, unready
@@ -20,11 +21,6 @@ from tests.simulation.test_sick_machine import MACHINES, machines, unready
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 STAYS, LEAVES, VANISHES = USERS[:3]
-
-
-def apart(world, *side: str) -> Cut:
-    others = [name for name in world.processes if "/w" in name and name not in side]
-    return Cut(side, others, world.elapsed_ms)
 
 
 def webhooks(world) -> list[tuple[str, str, bool]]:
@@ -46,11 +42,9 @@ def places(world) -> list[str]:
 
 LOSSES = {
     "power": lambda world, machine: world.power_off(machine),
-    "cut": lambda world, machine: world.begin_cut(apart(world, machine)),
+    "cut": lambda world, machine: world.impair(f"cut {letters(world, machine)}"),
     "stall": lambda world, machine: world.stand_still(machine, 600_000),
-    "late": lambda world, machine: world.lag(
-        apart(world, machine), 1_000, one_way=False, ramp_ms=1
-    ),
+    "late": lambda world, machine: world.impair(f"delay 1s {letters(world, machine)}"),
 }
 
 
@@ -83,7 +77,7 @@ def test_a_lapse_ends_the_marks_of_a_machine_that_was_silent_on_and_off() -> Non
     world = machines(3, replicas=3)
     alice = watcher(world)
     world.run(7_000)
-    world.lag(apart(world, "a/w0"), 2_500, one_way=False, ramp_ms=1)
+    world.impair("delay 2.5s a")
     world.run(20_000)
     assert looks(alice) == {Look.MAYBE_ABSENT}
     world.run(25_000)
@@ -94,7 +88,7 @@ def test_a_gateway_that_gets_late_answers_ends_no_doubt_by_attaching_again() -> 
     """Its own messages are punctual, but it cannot show a new user until it has an answer."""
     world = machines(4)
     alice = watcher(world)
-    world.lag(Cut(MACHINES[1:], MACHINES[:1], world.elapsed_ms), 12_000, one_way=True, ramp_ms=1)
+    world.impair("delay 12s b c d -> a")
     world.run(5_000)
     assert not world.run_until(lambda: looks(alice) != {Look.MAYBE_ABSENT}, 14_000)
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 10_000)
@@ -102,8 +96,7 @@ def test_a_gateway_that_gets_late_answers_ends_no_doubt_by_attaching_again() -> 
 
 def test_a_gateway_that_attached_with_overdue_answers_has_its_writes_acknowledged() -> None:
     world = machines(4)
-    late = Cut(MACHINES[1:], MACHINES[:1], world.elapsed_ms, world.elapsed_ms + 8_000)
-    world.lag(late, 4_000, one_way=True, ramp_ms=1)
+    world.impair("delay 4s b c d -> a for 8s")
     world.run(15_000)
     requests = [world.act("a/g0", Hide(user, [user + "'s friend"])) for user in USERS]
     world.run(3_000)
@@ -113,8 +106,8 @@ def test_a_gateway_that_attached_with_overdue_answers_has_its_writes_acknowledge
 @pytest.mark.parametrize("zones", ["a", *long_cases("ab")])
 def test_no_offline_is_certain_while_a_gateway_behind_a_cut_has_clients(zones) -> None:
     world = machines(3, zones=zones)
-    alice, cut = watcher(world, 1, zones[-1]), apart(world, "a/w0")
-    world.begin_cut(cut)
+    alice = watcher(world, 1, zones[-1])
+    world.impair("cut a")
     world.run(5_000)
     sign_in(world, [0], [STAYS])
     assert world.run_until(lambda: Look.ABSENT in looks(alice), 25_000)
@@ -158,7 +151,8 @@ def test_a_zone_that_is_busy_as_a_whole_sends_nobody_away(fault) -> None:
         if fault == "stall":
             world.stand_still(machine, 30_000)
         else:
-            world.lag(apart(world, machine), 2_000, one_way=True, ramp_ms=1)
+            others = letters(world, *(one for one in MACHINES if one != machine))
+            world.impair(f"delay 2s {letters(world, machine)} -> {others}")
     assert not world.run_until(lambda: "lapsed" in unready(world), 40_000)
 
 
@@ -169,13 +163,11 @@ def test_nobody_leaves_when_all_links_are_down_for_90_seconds() -> None:
     hooks = webhooks(world)
     for index in range(4):
         sign_in(world, [index], USERS[index::4])
-    alice, cuts = watcher(world, 0), [apart(world, one) for one in MACHINES]
-    for cut in cuts:
-        world.begin_cut(cut)
+    alice = watcher(world, 0)
+    for site in "abcd":
+        world.impair(f"cut {site} for 90s")
     world.run(90_000)
     assert unready(world) == ["lapsed"] * 4
-    for cut in cuts:
-        world.end_cut(cut)
     answers = []
     for _ in range(100):
         world.run(1_000)
@@ -191,7 +183,7 @@ def test_a_machine_whose_clock_stood_still_notices_a_lag_afterwards() -> None:
     world.stand_still("a/w1", 20_000, with_clock=True)
     world.run(25_000)
     assert looks(alice) == {Look.PRESENT}
-    world.lag(apart(world, "a/w0"), 8_000, one_way=True, ramp_ms=24_000)
+    world.impair("delay 8s a -> b rising")
     world.run(25_000)
     for client in clients:
         client.ask(Bye())
@@ -208,7 +200,7 @@ def test_a_lapsed_gateway_refuses_commands_and_its_clients_bring_their_intents_a
     for client in clients:
         client.ask(Intent(status="away"))
     world.run(1_000)
-    world.begin_cut(apart(world, "a/w0"))
+    world.impair("cut a")
     world.run(5_000)
     for client in clients:
         client.ask(Intent(status="dnd"))
@@ -250,10 +242,10 @@ def test_old_news_of_a_lapse_ends_no_session_that_a_returned_gateway_has_just_ta
 # --- the supervisor
 
 
-@pytest.mark.parametrize("others", [MACHINES[1:], MACHINES[3:]], ids=["from all", "from one"])
+@pytest.mark.parametrize("others", ["b c d", "d"], ids=["from all", "from one"])
 def test_a_head_that_is_cut_off_replaces_nobody(others) -> None:
     world = machines()
-    world.begin_cut(Cut(others, MACHINES[:1], 0), one_way=True)
+    world.impair(f"cut {others} -> a")
     world.run(45_000)
     assert places(world) == MACHINES
 
@@ -261,7 +253,7 @@ def test_a_head_that_is_cut_off_replaces_nobody(others) -> None:
 def test_a_head_that_restarts_behind_a_cut_takes_no_clients() -> None:
     world = machines(3)
     alice = watcher(world)
-    world.begin_cut(apart(world, "a/w0"))
+    world.impair("cut a")
     world.power_off("a/w0")
     world.run(5_000)
     world.power_on("a/w0")
@@ -330,10 +322,9 @@ def test_a_worker_that_moves_to_a_slow_clock_drags_no_healthy_one_along() -> Non
 
 def restart_behind_a_cut(world, *, ahead_ms: int, span_ms: int) -> None:
     world.set_clock("a/w0", ahead_ms=ahead_ms)
-    world.begin_cut(cut := apart(world, "a/w0"))
+    world.impair(f"cut a for {span_ms}ms")
     world.crash("a/w0", 100)
     world.run(span_ms)
-    world.end_cut(cut)
 
 
 @pytest.mark.parametrize("ahead_ms", [3_600_000, *long_cases(40_000, -3_600_000)])

@@ -3,7 +3,7 @@
 import pytest
 
 from presence_actors.core.commands import Hide
-from presence_actors.lab.sim.promise.judge import Cut, Look
+from presence_actors.lab.sim.promise.judge import Look
 from tests.long_runs import long_cases
 from tests.simulation.steering import leaves, status_frames, statuses
 from tests.simulation.test_lost_machines import places
@@ -95,7 +95,7 @@ def test_drained_machines_send_their_clients_away_together_also_across_a_handove
 def test_new_machines_and_notices_make_no_majority_of_a_head_that_is_cut_off(notice) -> None:
     world = pool()
     sign_in(world, [1])
-    world.begin_cut(Cut(["a/w0", *SPARES], FIRST[1:], 0))
+    world.impair("cut a d e | b c")
     for machine in SPARES:
         world.join(machine)
     for machine in FIRST[1:] if notice else ():

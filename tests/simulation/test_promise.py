@@ -11,9 +11,8 @@ from presence_actors.core.events import ActRequested, DiskRead
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.promise.judge import Cut, Interface, Look, look_of
-from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import PROMISE, plan_of, read_plan
+from presence_actors.lab.sim.promise.judge import Interface, Look, look_of
+from presence_actors.lab.sim.promise.plans import PROMISE, plan_of, read_plan, world_of
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.run import Run, run_seed
 from tests.long_runs import long_cases, seeds
@@ -163,11 +162,11 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
 def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arrives() -> None:
     """The block is in force within 10 s after Ray has the machine again."""
     log = []
-    world = Machines(plan_of(0, nodes=2), log.append)
+    world = world_of(plan_of(0, nodes=2), log.append)
     world.run(3_000)
     clients, alice = sign_in(world, [1]), watcher(world, 0)
-    old, cut, answers = world.processes["a/g1"], Cut(["a/w0"], ["a/w1"], 0), world.acted
-    world.begin_cut(cut)
+    old, answers = world.processes["a/g1"], world.acted
+    world.impair("cut a | b for 40s")
     world.run(11_000)
     clients[0].ask(Bye())
     world.submit(old, ActRequested(10**6, "default", Hide(USERS[1], ["alice"])))
@@ -176,7 +175,6 @@ def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arri
     assert answers[10**6].refusal is None
     assert {tuple(statuses(alice, user)) for user in USERS} == {("online", "unreachable")}
     assert alice.machine.view(ROOM).quality == Quality.PARTIAL
-    world.end_cut(cut)
     assert world.run_until(lambda: "  Ray has a/w1 again" in log, 20_000)
     world.run(10_000)
     assert statuses(alice, USERS[1])[-1] == "offline"

@@ -14,12 +14,13 @@ from presence_actors.core.ids import user_topic
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.shared.rules import ALL
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.promise.judge import Cut, Look
-from presence_actors.lab.sim.promise.machines import Machines
-from presence_actors.lab.sim.promise.plans import plan_of
+from presence_actors.lab.sim.promise.judge import Look
+from presence_actors.lab.sim.promise.plans import plan_of, world_of
 from tests.long_runs import long_cases, variants
+from tests.simulation.seats import letters
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames
 from tests.simulation.test_promise import USERS, cluster, cut_off, looks, sign_in, watcher
@@ -40,7 +41,7 @@ def machines(
 ) -> Machines:
     """Return machines under Ray."""
     shape = {"replicas": replicas, "nodes": nodes, "pool": pool, "knobs": Knobs(**knobs)}
-    world = Machines(replace(plan_of(zones=len(zones), nodes=count), **shape))
+    world = world_of(replace(plan_of(zones=len(zones), nodes=count), **shape))
     world.run(6_000)
     return world
 
@@ -66,15 +67,14 @@ def test_late_is_silent(lagging: str, nodes: bool) -> None:
     sides = [[machine], [one for one in MACHINES if one != machine]][
         :: 1 if verb == "sends" else -1
     ]
-    cut = Cut(*sides, world.elapsed_ms)
-    world.lag(cut, 8_000, one_way=True, ramp_ms=24_000)
+    late = world.impair("delay 8s {} -> {} rising".format(*(letters(world, *one) for one in sides)))
     world.run(25_000)
     for client in clients:
         client.ask(Bye())
     world.run(5_000)
     assert Look.PRESENT not in looks(alice)
     assert [why is not None for why in unready(world)] == [one == machine for one in MACHINES]
-    cut.end = world.elapsed_ms
+    world.tcp.end(late)
     assert world.run_until(lambda: looks(alice) == {Look.ABSENT}, 15_000)
 
 
@@ -83,8 +83,7 @@ def test_zones_gossip_around_a_lagging_bridge() -> None:
     world = machines(zones="ab")
     sign_in(world, [1])
     alice = watcher(world, 1, "b")
-    others = [name for name in world.processes if name != "a/w0"]
-    world.lag(Cut(others, ["a/w0"], world.elapsed_ms), 4_000, one_way=True, ramp_ms=12_000)
+    world.impair("delay 4s b c d e f g h -> a rising")
     world.run(14_000)
     assert looks(alice) == {Look.PRESENT}
 
@@ -95,14 +94,13 @@ def test_users_who_sign_in_at_a_gateway_that_only_hears_late_are_not_offline(lat
     """Its beats arrive in time, while its new sessions wait for the answers of the workers."""
     world = machines(lease_ms=120_000)
     alice = watcher(world)
-    cut = Cut(MACHINES[:3], MACHINES[3:], world.elapsed_ms)
-    world.lag(cut, late_ms, one_way=True, ramp_ms=3 * late_ms)
+    late = world.impair(f"delay {late_ms}ms a b c -> d rising")
     for user in USERS:
         sign_in(world, [3], [user])
         world.run(4_000)
         status = alice.machine.status(user)
         assert status.status == "online" or not status.certain
-    cut.end = world.elapsed_ms
+    world.tcp.end(late)
     assert world.run_until(lambda: looks(alice) == {Look.PRESENT}, 30_000)
 
 
@@ -110,7 +108,7 @@ def test_users_who_sign_in_at_a_gateway_that_only_hears_late_are_not_offline(lat
 def test_gateways_leave_a_lagging_worker_whenever_its_slot_is(pulse_ms: int) -> None:
     """News of their users would pass its slow links twice."""
     world = machines(pulse_ms=pulse_ms)
-    world.lag(Cut(MACHINES[3:], MACHINES[:3], world.elapsed_ms), 550, one_way=False, ramp_ms=3_000)
+    world.impair("delay 550ms d rising")
     world.run(8_000)
     used = {one.worker for index in range(3) for one in world.gateway(index).inspect().attachments}
     assert used == {*MACHINES[:3]}
@@ -204,7 +202,7 @@ def test_a_node_that_answers_within_a_second_is_only_busy() -> None:
     sign_in(world, [3], USERS[1:])
     alice = watcher(world)
     told = len(alice.told)
-    world.lag(Cut(MACHINES[3:], MACHINES[:3], world.elapsed_ms), 500, one_way=False, ramp_ms=1)
+    world.impair("delay 500ms d")
     world.run(15_000)
     assert (alice.told[told:], unready(world)) == ([], [None] * 4)
 
@@ -262,9 +260,8 @@ def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balan
         world.run(8_000)
     attendance, gateway = world.worker(0)._attendance, world.processes["a/g2"].node
     assert attendance.is_unsteady(gateway, world.instant)
-    world.begin_cut(cut := Cut(MACHINES[:1], MACHINES[1:], world.elapsed_ms))
+    world.impair("cut a for 5s")
     world.run(5_000)
-    world.end_cut(cut)
     world.run(54_000)  # A minute after its last restart, but not after the cut.
     assert not attendance.is_unsteady(gateway, world.instant)
 

@@ -8,8 +8,7 @@ from msgspec.structs import replace
 from presence_actors.core.commands import Choose, Forget, WhenGone
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.lab.sim.promise.judge import Cut
-from tests.simulation.seats import AFTER_MS, ZONE, Club, S, one_node, table_of
+from tests.simulation.seats import AFTER_MS, ZONE, Club, S, letters, one_node, table_of
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -122,6 +121,5 @@ def test_a_cancellation_behind_thousands_of_records_arrives_before_the_heal_post
             club.act("b/g0", Choose(f"user-{batch}-{index}", Intent(status="dnd")))
         club.run(S)
     club.call(replace(command, cancels=True), "b/g0")
-    slow = Cut(ZONE[:1], ["b/w0"], club.elapsed_ms)
-    club.lag(slow, 200, one_way=False, ramp_ms=1)
+    club.impair(f"delay 200ms a | {letters(club, 'b/w0')}")
     club.holds(30 * S)

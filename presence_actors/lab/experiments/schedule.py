@@ -171,13 +171,7 @@ class Impairment(NamedTuple):
         """Return the delay of one frame, or None if it is lost."""
         if self.is_cut or (self.loss is not None and random.random() < self.loss):
             return None
-        match self.distribution:
-            case Distribution.EXPONENTIAL:
-                return self.delay_ms * random.expovariate(1)
-            case Distribution.UNIFORM:
-                return random.uniform(0, 2 * self.delay_ms)
-            case None:
-                return self.delay_ms
+        return self.distribution.draw(self.delay_ms, random) if self.distribution else self.delay_ms
 
 
 _Link = TypeVar("_Link")

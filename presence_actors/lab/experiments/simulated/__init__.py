@@ -1,7 +1,6 @@
 """Plays a schedule on our production machines, in one thread and in virtual time.
 
-Start with `play`, which sets up a `World` and runs it with `links` and `devices`. Ray is left out:
-a lost node restarts at once when its machine does, and not on another machine before that.
+Start with `play`, which runs `devices` on the simulator's machines, with their Ray and their TCP.
 
 Equal input gives an equal history in every process. The tests are in
 `tests/simulation/experiments`.
@@ -12,9 +11,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from random import Random
 from typing import Final
 
+from presence_actors.config import Knobs
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.events import (
     ClientConnected,
@@ -31,7 +30,7 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import Instant
-from presence_actors.core.messages import PRESENCE
+from presence_actors.core.messages import PRESENCE, PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import entry_status
@@ -43,7 +42,7 @@ from presence_actors.lab.experiments.ours import (
     Recorder,
     cluster_config,
     gateway_of,
-    processes_of,
+    impaired_pairs,
     zones_of,
 )
 from presence_actors.lab.experiments.schedule import (
@@ -60,8 +59,12 @@ from presence_actors.lab.experiments.schedule import (
     user_name,
 )
 from presence_actors.lab.experiments.simulated.devices import Devices
-from presence_actors.lab.experiments.simulated.links import Links
-from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.cluster.machines import Machines
+from presence_actors.lab.sim.cluster.network import Cut
+from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.tcp import LinkFault
+from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.wire.peer import encode_frame
 
 __all__ = ["play"]
 
@@ -152,28 +155,45 @@ def play(
     return player.run(progress)
 
 
+class _Sites(Machines):
+    """The machines of a schedule. A site is one of them, or a zone of several."""
+
+    def __init__(self, schedule: Schedule, knobs: Knobs) -> None:
+        self._layout = layout = schedule.layout
+        #: Bytes of the frames for other sites, including those that a fault drops.
+        self.bytes_between_sites = 0
+        super().__init__(cluster_config(layout, knobs), seed=schedule.seed, zones=zones_of(layout))
+        # A check scans a machine's whole state, so the machines are checked only at the end.
+        self.check_every = sys.maxsize
+        for index, machine in enumerate(self.sites):
+            self.set_clock(machine, ahead_ms=schedule.clocks_ms[index // layout.nodes])
+
+    def gateway_for(self, client: Client, url: str) -> Process | None:  # noqa: ARG002
+        """Return the gateway of a device's site, unless that has moved to another machine."""
+        named = (one for one in self.running if one.name == client.route)
+        return next((one for one in named if self.place_of(one) == self.home_of(one.name)), None)
+
+    def _site_of(self, process: Process) -> int:
+        return self.sites.index(self.place_of(process)) // self._layout.nodes
+
+    def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
+        if self._site_of(sender) != self._site_of(self.processes[to]):
+            self.bytes_between_sites += len(encode_frame(messages))
+        super()._send(sender, to, messages)
+
+
 class _Player:
     """One run."""
 
     def __init__(self, experiment: Experiment, schedule: Schedule, strategy: Strategy) -> None:
-        layout, seed = schedule.layout, schedule.seed
         self._schedule = schedule
-        # A check scans a machine's whole state, so the machines are checked only at the end.
-        self._world = world = World(
-            cluster_config(layout, experiment.knobs_of(strategy)),
-            seed=seed,
-            zones=zones_of(layout),
-            check_every=sys.maxsize,
-        )
-        for site, ahead_ms in enumerate(schedule.clocks_ms):
-            for name in processes_of(layout, site):
-                world.set_clock(name, ahead_ms=ahead_ms)
-        self._links = Links(world, layout, Random(f"{seed}/links"))
+        self._world = world = _Sites(schedule, experiment.knobs_of(strategy))
+        #: The cut of each site's gateway.
+        self._cuts = [Cut() for _ in range(schedule.layout.sites)]
         self._recorder = Recorder(schedule, strategy)
         self._devices = Devices(
             world, schedule, self._recorder, lambda: world.instant - self._start
         )
-        self._link_faults: list[SiteFault] = []
         self._strays = Strays(schedule)
         self._stops = 0
         #: The world's instant at the schedule's time 0.
@@ -198,8 +218,8 @@ class _Player:
 
     def run(self, progress: Progress) -> History:
         """Play the faults and the actions."""
-        world, schedule, links = self._world, self._schedule, self._links
-        self._start, bytes_before = world.instant, links.bytes_between_sites
+        world, schedule = self._world, self._schedule
+        self._start, world.bytes_between_sites = world.instant, 0
         self._recorder.start()
         for fault in schedule.faults:
             self._at(fault.start_ms, partial(self._inject, fault))
@@ -213,13 +233,14 @@ class _Player:
             now_ms = world.instant - self._start
             for move in self._strays.take_moves(now_ms, self._recorder.serving):
                 self._devices.act(move)
-            traffic.append((now_ms, links.bytes_between_sites - bytes_before))
+            traffic.append((now_ms, world.bytes_between_sites))
             progress(PLAYING, now_ms / schedule.end_ms)
         world.check()
+        hits = world.tcp.hits + sum(one.hits for one in self._cuts)
         return History(
             beliefs=self._recorder.beliefs,
             traffic=traffic,
-            fault_hits=links.hits + self._devices.hits + self._stops,
+            fault_hits=hits + self._devices.hits + self._stops,
             bulk_lost=_count_lost_bulk(world, schedule),
             service=self._recorder.service,
             patience_ms=world.config.knobs.lost_grace_ms,
@@ -234,40 +255,36 @@ class _Player:
         self._world.at(Instant(self._start + at_ms), action)
 
     def _inject(self, fault: SiteFault) -> None:
-        if fault.site is None or fault.links:
-            self._link_faults.append(fault)
-            self._links.set_faults(self._link_faults)
+        world, site = self._world, fault.site or 0
+        end_ms = fault.end_ms or self._schedule.end_ms + 1
+        span_ms, machine = end_ms - fault.start_ms, world.sites[site]
+        self._stops += fault.kind.stops_site
+        if fault.site is None:
+            pairs = impaired_pairs(self._schedule.layout, fault)
+            links = [*dict.fromkeys((world.home_of(one), world.home_of(to)) for one, to in pairs)]
+            times = world.elapsed_ms, world.elapsed_ms + span_ms
+            world.tcp.begin(
+                LinkFault(fault.kind, [*links], *times, fault.amount, fault.distribution)
+            )
+        elif fault.kind is SiteFaultKind.GATEWAY_CUT:
+            world.network.impair(self._cuts[site], impaired_pairs(self._schedule.layout, fault))
         elif fault.kind is SiteFaultKind.CLIENT_CUT:
-            self._devices.unplug(fault.site)
+            self._devices.unplug(site)
+        elif fault.kind is SiteFaultKind.PAUSE:
+            world.stand_still(machine, span_ms)
         else:
-            self._stop(fault.site, fault.kind)
-
-    def _stop(self, site: int, kind: SiteFaultKind) -> None:
-        world, names = self._world, processes_of(self._schedule.layout, site)
-        self._stops += 1
-        if kind is SiteFaultKind.PAUSE:
-            world.pause(names[0])
-            return
-        if is_silent := kind is SiteFaultKind.POWER_OFF:
-            world.processes[names[0]].clients.clear()
-        world.kill(names[0], restart_after_ms=None)
-        self._links.end(names, silently=is_silent)
-        self._devices.end_watcher(site)
+            world.power_off(machine, is_silent=fault.kind is SiteFaultKind.POWER_OFF)
+            self._devices.end_watcher(site)
 
     def _heal(self, fault: SiteFault) -> None:
-        world, layout = self._world, self._schedule.layout
-        if fault.site is None or fault.links:
-            self._link_faults.remove(fault)
-            self._links.set_faults(self._link_faults)
+        world, site = self._world, fault.site or 0
+        if fault.kind is SiteFaultKind.GATEWAY_CUT:
+            world.network.repair(self._cuts[site])
         elif fault.kind is SiteFaultKind.CLIENT_CUT:
-            self._devices.plug_in(fault.site)
-        elif fault.kind is SiteFaultKind.PAUSE:
-            world.resume(gateway_of(layout, fault.site))
-            self._links.resume()
-        else:
-            world.start(gateway_of(layout, fault.site))
-            self._links.start(processes_of(layout, fault.site))
-            self._devices.watch(fault.site)
+            self._devices.plug_in(site)
+        elif fault.kind.is_loss_of_site:
+            world.power_on(world.sites[site])
+            self._devices.watch(site)
 
     def _are_gateways_ready(self) -> bool:
         machines = (process.machine for process in self._world.processes.values())

@@ -182,9 +182,6 @@ class Network:
         self.faults = Faults()
         #: Observes every sent frame that no clog queues.
         self.meter: TrafficMeter | None = None
-        #: If set, replaces this network between processes. It gets each frame's sender, receiver
-        #: and messages, and delivers them with `World.tell`.
-        self.carrier: Callable[[NodeName, NodeName, list[PeerMessage]], None] | None = None
 
     def passes_within(
         self, now: Instant, sender: NodeName, receiver: NodeName, messages: list[PeerMessage]

@@ -591,9 +591,6 @@ class World:
                 self._post(seat, MessagesReceived(sender.node, messages))
                 return
         self.frames_carried += 1
-        if self.network.carrier is not None:
-            self.network.carrier(sender.name, to, messages)
-            return
         sample = self.frames_carried % self.encode_every == 0
         frame, network = Frame(messages, sample=sample, prove=self.encode_every > 1), self.network
 

@@ -16,9 +16,9 @@ from presence_actors.core.commands import WhenGone
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import RequestId, UserId
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, STATUS, Record, Trigger
-from presence_actors.lab.sim.promise.machines import Machines
 from presence_actors.lab.sim.promise.plans import ends_ms
 
 __all__ = ["Grants"]

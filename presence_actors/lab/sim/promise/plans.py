@@ -9,7 +9,7 @@ As a file, a plan is an experiment's TOML with a further table `[promise]`, whic
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from string import ascii_lowercase
 from typing import Annotated, Final
@@ -22,6 +22,7 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.shared.placement import gateway_beside
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.fault_language import NEVER, Line, read_lines
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.plan import Behaviour, Persona, RunPlan
 
 __all__ = [
@@ -36,6 +37,7 @@ __all__ = [
     "text_of",
     "with_faults",
     "with_people",
+    "world_of",
 ]
 
 PROMISE: Final = "promise"
@@ -78,6 +80,12 @@ def machines_of(plan: RunPlan, zone: str | None = None) -> list[NodeName]:
     return [
         NodeName(f"{one}/w{index}") for one in zones for index in range(plan.pool or plan.workers)
     ]
+
+
+def world_of(plan: RunPlan, log: Callable[[str], None] = lambda _: None) -> Machines:
+    """Return the running machines of a plan."""
+    config, spares = plan.config(has_webhook=True), plan.pool and plan.pool - plan.workers
+    return Machines(config, seed=plan.seed, zones=plan.zones, spares=spares, log=log)
 
 
 def with_people(plan: RunPlan) -> RunPlan:

@@ -14,6 +14,8 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.lab.fault_language import Line
+from presence_actors.lab.sim.cluster.machines import Fate
+from presence_actors.lab.sim.cluster.tcp import REDIAL_MS_MAX
 from presence_actors.lab.sim.plan import RunPlan, is_gateway, node_seats
 from presence_actors.lab.sim.promise.grants import Grants
 from presence_actors.lab.sim.promise.judge import (
@@ -28,8 +30,7 @@ from presence_actors.lab.sim.promise.judge import (
     Loss,
     Record,
 )
-from presence_actors.lab.sim.promise.machines import Fate, Machines
-from presence_actors.lab.sim.promise.plans import ends_ms, machines_of
+from presence_actors.lab.sim.promise.plans import ends_ms, world_of
 from presence_actors.lab.sim.promise.troubles import Troubles
 from presence_actors.lab.sim.promise.workload import (
     Backend,
@@ -54,8 +55,6 @@ _STEP_MS: Final = 250
 _WATCHED_GATEWAYS: Final = 3
 #: Ray gives up no machine during a shorter cut.
 _HARMLESS_MS: Final = 12_000
-#: A rising delay takes this many times itself to build up.
-_RISES: Final = 3
 #: A machine counts as lost if its links lag by this much.
 _LATE_MS: Final = 2_500
 _REBOOT_MS: Final = 30_000
@@ -74,10 +73,10 @@ class Promise(Scenario):
     """Connects the machines, the people and the watchers."""
 
     def __init__(self, plan: RunPlan) -> None:
-        self._machines = world = Machines(plan, self.log)
+        self._machines = world = world_of(plan, self.log)
         super().__init__(plan, world)
         self.record = Record(plan.knobs.client_lease_ms, plan.knobs.grace_connection_ms)
-        self._all = machines_of(plan)
+        self._all = world.sites
         #: The lines that have begun, and those that still count as faults.
         self._begun: list[Line] = []
         self._running: list[Line] = []
@@ -220,7 +219,7 @@ class Promise(Scenario):
         for loss in record.losses:
             loss.end = min(loss.end, now)
         is_calm = all(end + SETTLED_MS <= now for _, end in record.faults)
-        if not (is_calm and self._machines.is_spread(zone_of(place))):
+        if not (is_calm and self._machines.is_spread(zone_of(place), FRESH_MS)):
             return
         end, has_short_lease = ends_ms(line), knobs.lease_ms <= Knobs().lease_ms
         is_lossy = line.verb == "loss" and line.amount >= _SICK_LOSS
@@ -259,8 +258,7 @@ class Promise(Scenario):
         return all(zones) and zones[0].isdisjoint(zones[1])
 
     def _impair_links(self, line: Line) -> None:
-        world, one_way, span_ms = self._machines, line.is_one_way, self._span_ms(line)
-        side, other = self._sides(line)
+        span_ms, (side, other) = self._span_ms(line), self._sides(line)
         cut = Cut(side, other, line.at_ms, line.end_ms)
         if self._is_of_link(line):
             self._troubles.links.append(cut)
@@ -269,16 +267,8 @@ class Promise(Scenario):
             for machine in min(side, other, key=len):
                 self._troubles.note_outage(machine, span_ms)
         self._troubles.note_failover()
-
-        def heal() -> None:
-            cut.end += world.end_cut(cut, one_way=one_way)
-
-        if line.verb == "delay":
-            ramp_ms = _RISES * int(line.amount) if line.is_rising else 1
-            world.lag(cut, int(line.amount), one_way=one_way, ramp_ms=ramp_ms)
-        else:
-            world.begin_cut(cut, one_way=one_way)
-            world.after(span_ms, heal)
+        if self._machines.impair(line).is_cut:
+            self.world.after(span_ms, partial(setattr, cut, "end", cut.end + REDIAL_MS_MAX))
 
     def _impair_machine(self, line: Line, machine: NodeName) -> None:
         world, span_ms = self._machines, self._span_ms(line)
@@ -303,7 +293,7 @@ class Promise(Scenario):
                 each_time(partial(world.stand_still, machine))
                 self._troubles.strike(machine, span_ms, repeats=line.every_ms > 0)
             case "loss":
-                world.lose_packets(machine, line.amount, span_ms)
+                world.impair(line)
                 self._troubles.strike(machine, span_ms, repeats=True)
             case verb:
                 gateway, worker = node_seats(machine)
@@ -315,7 +305,7 @@ class Promise(Scenario):
         world, fate = self._machines, Fate.REMOVED if line.is_removed else Fate.RETURNS
         if machine in world.absent:
             return
-        if line.loses_disk and not line.is_removed and world.is_spread(zone_of(machine)):
+        if line.loses_disk and not line.is_removed and world.is_spread(zone_of(machine), FRESH_MS):
             fate = Fate.GONE
         world.power_off(machine)
         world.after(span_ms, partial(world.power_on, machine, fate))

@@ -17,10 +17,10 @@ from typing import Final
 
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, user_topic, zone_of
 from presence_actors.core.shared.placement import members_of, shard_of
+from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Machines
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, RESTART, Cut, Record
-from presence_actors.lab.sim.promise.machines import RETRY_MS_MAX, Machines
 from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]

@@ -1,4 +1,4 @@
-"""Puts the nodes of a world on machines, and models Ray, the links and the disks.
+"""Puts the nodes of a world on machines under Ray, for the promise and for experiments.
 
 The first machine of a zone is its head, and runs the supervisor. Ray restarts a process where it
 ran. It gives up a machine that the head cannot reach, and with it the actors there, whose processes
@@ -10,16 +10,16 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import partial
-from itertools import product
 from random import Random
 from typing import Final
 
 from presence_actors.actors.control.fitness import Fitness
 from presence_actors.actors.control.reconciler import Removal
 from presence_actors.actors.directory import Machine
+from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Answer, CloseClient, Deliver, GatewayEffect
 from presence_actors.core.events import (
     ClientDisconnected,
@@ -43,15 +43,15 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Now
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Hello, ServerMessage
+from presence_actors.lab.fault_language import NEVER, Line, read_lines
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Frame
 from presence_actors.lab.sim.cluster.process import Process, Ticker
 from presence_actors.lab.sim.cluster.supervisors import Hosts
+from presence_actors.lab.sim.cluster.tcp import LinkFault, Tcp
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan import RunPlan, node_seats
-from presence_actors.lab.sim.promise.judge import FRESH_MS, Cut
-from presence_actors.lab.sim.promise.plans import machines_of
+from presence_actors.lab.sim.plan import node_seats
 
 __all__ = ["RETRY_MS_MAX", "Fate", "Machines"]
 
@@ -59,12 +59,6 @@ _ROUND_MS: Final = 500
 #: How long Ray waits for a silent machine, and how long a machine takes to join again.
 _GIVE_UP_MS: Final = (15_000, 30_000)
 _REJOIN_MS: Final = (1_000, 8_000)
-#: A link opens again up to this long after a cut.
-_REDIAL_MS_MAX: Final = 2_000
-#: An open link breaks after this long without a frame in one direction.
-_LINK_SILENCE_MS: Final = 1_500
-#: The first wait of TCP for a lost packet. After the longest, the link is dialled again.
-_RESEND_MS: Final = 200
 #: How long a process takes to start.
 _START_MS: Final = (300, 3_000)
 #: How long a machine of a pool takes to pass its check, warm or cold.
@@ -88,16 +82,16 @@ class Fate(IntEnum):
 class _Ray(Hosts):
     """Ray's list of machines, and the actors on them."""
 
-    def __init__(self, world: Machines, plan: RunPlan, log: Callable[[str], None]) -> None:
-        super().__init__(world, Random(f"{plan.seed}/ray"))
+    def __init__(self, world: Machines, log: Callable[[str], None]) -> None:
+        super().__init__(world, Random(f"{world.seed}/ray"))
         self._machines, self._log = world, log
-        self._zones = {zone: machines_of(plan, zone) for zone in plan.zones}
+        self._zones = {zone: world.sites_of(zone) for zone in world.zones}
         self.given_up = [*world.absent]
         #: {machine that Ray drains: its deadline}.
         self.draining: dict[NodeName, int] = {}
         self._boots: Counter[NodeName] = Counter()
         #: Only a pool's machines take time for their checks, of which this many are under way.
-        self._fitness = Fitness(f"{one}#0" for one in machines_of(plan)) if plan.pool else None
+        self._fitness = Fitness(f"{one}#0" for one in world.sites) if world.is_pool else None
         self.checks = 0
         #: {machine: when Ray will notice that it is lost, or back}.
         self._notices_at: dict[NodeName, int] = {}
@@ -138,7 +132,7 @@ class _Ray(Hosts):
 
     def has_link(self, one: NodeName, other: NodeName) -> bool:
         world = self._machines
-        return world.processes[other].alive and world.are_linked(
+        return world.processes[other].alive and world.tcp.are_linked(
             self.places[one], self.places[other]
         )
 
@@ -197,7 +191,9 @@ class _Ray(Hosts):
 
     def _answers(self, machine: str) -> bool:
         head, off = self._zones[zone_of(machine)][0], self._machines.off
-        return machine not in off and head not in off and self._machines.are_linked(machine, head)
+        return (
+            machine not in off and head not in off and self._machines.tcp.are_linked(machine, head)
+        )
 
     def run(self) -> None:
         """Check the machines, and start the processes that are due."""
@@ -245,38 +241,39 @@ class _Ray(Hosts):
 
 
 class Machines(World):
-    """A world in which each process has a place, and each machine a disk."""
+    """A world in which each process has a place, and each machine a disk. `spares` make a pool."""
 
-    def __init__(self, plan: RunPlan, log: Callable[[str], None] = lambda _: None) -> None:
-        self.seed = plan.seed
-        self._plan, self._log, self._chance = plan, log, Random(f"{plan.seed}/links")
-        self._all = machines_of(plan)
+    def __init__(
+        self,
+        config: ClusterConfig,
+        *,
+        seed: int = 1,
+        zones: Sequence[str] = "a",
+        spares: int = 0,
+        log: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self.seed, self.is_pool = seed, spares > 0
+        self._log, self._chance, size = log, Random(f"{seed}/links"), config.workers + spares
+        #: The machines of all zones, each named after the worker whose home it is.
+        self.sites = [NodeName(f"{zone}/w{index}") for zone in zones for index in range(size)]
+        self.tcp = Tcp(self, self._chance)
         #: The live incarnations of all seats, oldest first, and the machine of each that ever ran.
         self.running: list[Process] = []
         self._places: dict[NodeId, NodeName] = {}
         self.started_ms: dict[NodeId, int] = {}
         self._next_place: NodeName | None = None
         self.disk_on: dict[str, Disks] = {
-            m: Disks(self.after, self._post, Random(f"{plan.seed}/{m}")) for m in self._all
+            m: Disks(self.after, self._post, Random(f"{seed}/{m}")) for m in self.sites
         }
-        #: {(sender, receiver): the number of cuts between these machines}.
-        self._apart: Counter[tuple[str, str]] = Counter()
-        #: (time, links, greatest delay, how long that takes to build up), and each last arrival.
-        self._lags: list[tuple[Cut, set[tuple[str, str]], int, int]] = []
-        self._arrivals_ms: dict[tuple[str, str], int] = {}
-        #: {machine: until when it loses packets, and which share}.
-        self._lossy: dict[str, tuple[int, float]] = {}
-        #: {(sender, receiver): until when their link stays open}.
-        self._open_until: dict[tuple[NodeId, NodeId], int] = {}
         #: When the lease of each process that stands still ends, and when each that ever did wakes.
         self._lapses_ms: dict[Ticker, int] = {}
         self._wakes_ms: dict[Ticker, int] = {}
         #: {machine: until when its gateways turn clients away}.
         self._overloaded: dict[str, int] = {}
         #: The machine of the process that reads a clock.
-        self._clock_of = self._all[0]
+        self._clock_of = self.sites[0]
         #: The machines that are not in the pool; all without power; and those lost for good.
-        self.absent = self._all[plan.workers :] if plan.pool else []
+        self.absent = self.sites[config.workers :] if spares else []
         self.off = [*self.absent]
         self.fates: dict[NodeName, Fate] = {}
         #: The machines that an operator has yet to remove.
@@ -289,14 +286,13 @@ class Machines(World):
         #: Called as Ray ends the processes of a machine that joins again.
         self.on_rejoin: Callable[[NodeName], None] = lambda _: None
         super().__init__(
-            plan.config(has_webhook=True),
-            seed=plan.seed,
-            zones=tuple(plan.zones),
-            check_every=500,
-            encode_every=50,
-            disks=True,
+            config, seed=seed, zones=tuple(zones), check_every=500, encode_every=50, disks=True
         )
         self.after(_ROUND_MS, self._round)
+
+    def sites_of(self, zone: str) -> list[NodeName]:
+        """Return the machines of a zone, its head first."""
+        return [one for one in self.sites if zone_of(one) == zone]
 
     def place_of(self, process: Process) -> NodeName:
         """Return the machine of an incarnation."""
@@ -318,7 +314,7 @@ class Machines(World):
                 moved.update([name] * (places.get(name, place) != place))
             places[name] = place
         counts = Counter(map(zone_of, sorted(stopped)))
-        return any(counts[zone_of(name)] >= self._plan.replicas for name in sorted(moved))
+        return any(counts[zone_of(name)] >= self.config.replicas for name in sorted(moved))
 
     def tap(self, receiver: Callable[[ServerMessage | None], None]) -> ConnectionId:
         """Return a new connection, whose frames go to `receiver`."""
@@ -334,28 +330,14 @@ class Machines(World):
 
     # Faults.
 
-    def begin_cut(self, cut: Cut, *, one_way: bool = False) -> None:
-        """Cut the links between two groups of machines."""
-        self._apart.update(_pairs_of(cut, one_way=one_way))
-
-    def end_cut(self, cut: Cut, *, one_way: bool = False) -> int:
-        """Let each link open again after a delay of its own. Return the longest possible delay."""
-
-        def join(one: str, other: str) -> None:
-            self._apart -= Counter(_pairs_of(Cut([one], [other], 0), one_way=one_way))
-
-        for pair in product(cut.side, cut.other):
-            self.after(self._chance.randrange(_REDIAL_MS_MAX), partial(join, *pair))
-        self.after(_REDIAL_MS_MAX, lambda: self.relink(*self._all))
-        return _REDIAL_MS_MAX
-
-    def lag(self, cut: Cut, most_ms: int, *, one_way: bool, ramp_ms: int) -> None:
-        """Delay the frames between two groups until the cut's end, without changing their order."""
-        self._lags.append((cut, {*_pairs_of(cut, one_way=one_way)}, most_ms, ramp_ms))
-
-    def lose_packets(self, machine: NodeName, share: float, span_ms: int) -> None:
-        """Have a machine's links lose packets, which TCP repeats after ever longer waits."""
-        self._lossy[machine] = self.elapsed_ms + span_ms, share
+    def impair(self, line: Line | str) -> LinkFault:
+        """Begin a fault of links. A text is a line without its time, such as `cut a for 5s`."""
+        line = read_lines([f"1s {line}"])[0] if isinstance(line, str) else line
+        links = [(self.sites[one], self.sites[other]) for one, other in line.links(len(self.sites))]
+        now = self.elapsed_ms
+        end_ms = NEVER if line.end_ms == NEVER else now + line.end_ms - line.at_ms
+        how = line.amount, line.distribution, line.is_rising
+        return self.tcp.begin(LinkFault(line.verb, [*links], now, end_ms, *how))
 
     def stand_still(self, machine: NodeName, span_ms: int, *, with_clock: bool = False) -> None:
         """Suspend a machine's processes, and perhaps their clock. Ray notices nothing."""
@@ -391,16 +373,16 @@ class Machines(World):
         lapses_ms = self._lapses_ms.get(process.ticker)
         return process.alive and (lapses_ms is None or self.elapsed_ms < lapses_ms)
 
-    def is_spread(self, zone: str) -> bool:
+    def is_spread(self, zone: str, for_ms: int) -> bool:
         """Return whether a zone has had its workers on enough machines to lose one."""
         workers = self.workers_of(zone)
-        settled = (one for one in workers if self.started_ms[one.node] + FRESH_MS < self.elapsed_ms)
+        settled = (one for one in workers if self.started_ms[one.node] + for_ms < self.elapsed_ms)
         return len({*map(self.place_of, settled)}) >= MACHINES_MIN
 
     def workers_of(self, zone: str) -> list[Process]:
         """Return the newest incarnation of each worker that a zone has."""
-        names = machines_of(self._plan, zone)
-        if self._plan.pool:
+        names = self.sites_of(zone)
+        if self.is_pool:
             names = [
                 one.name for one in self.supervisors[ZoneId(zone)].supervision.directory.workers
             ]
@@ -440,10 +422,10 @@ class Machines(World):
         self._end(self.processes[name].ticker.seats)
         self.after(span_ms, partial(self._ray.crashed.remove, actor))
 
-    def power_off(self, machine: NodeName) -> None:
-        """Stop a machine, which closes none of its connections."""
+    def power_off(self, machine: NodeName, *, is_silent: bool = True) -> None:
+        """Stop a machine, by default without closing its connections."""
         self.off.append(machine)
-        for process in self._on(machine):
+        for process in self._on(machine) if is_silent else ():
             process.clients.clear()
         self._end(self._on(machine))
 
@@ -460,7 +442,7 @@ class Machines(World):
         if fate:
             self._log(f"! {machine} starts again, since its zone cannot bear its loss")
         self.off.remove(machine)
-        if machine == machines_of(self._plan, zone)[0]:
+        if machine == self.sites_of(zone)[0]:
             self.supervisors[zone].start_over()
 
     def join(self, machine: NodeName) -> None:
@@ -486,18 +468,13 @@ class Machines(World):
     @property
     def is_whole(self) -> bool:
         """Whether no link is cut, and each machine has the code again, or is gone for good."""
-        return not (self._apart or self._to_remove or self._ray.checks) and {
-            *self.off,
-            *self._ray.given_up,
-        } <= {
-            *self.fates,
-            *self.absent,
-        }
+        missing = {*self.off, *self._ray.given_up} - {*self.fates, *self.absent}
+        return not (missing or self.tcp.cuts or self._to_remove or self._ray.checks)
 
     # Ray.
 
     def _new_hosts(self) -> Hosts:
-        self._ray = _Ray(self, self._plan, self._log)
+        self._ray = _Ray(self, self._log)
         return self._ray
 
     def _round(self) -> None:
@@ -573,12 +550,8 @@ class Machines(World):
     def _on(self, machine: NodeName) -> list[Process]:
         return [one for one in self.running if self.place_of(one) == machine]
 
-    def are_linked(self, one: str, other: str) -> bool:
-        """Return whether two machines are cut apart in neither direction."""
-        return (one, other) not in self._apart and (other, one) not in self._apart
-
     def _introduce(self, one: NodeName, other: NodeName) -> None:
-        if self.are_linked(*(self.place_of(self.processes[name]) for name in (one, other))):
+        if self.tcp.are_linked(*(self.place_of(self.processes[name]) for name in (one, other))):
             super()._introduce(one, other)
 
     def _receive(self, sender: Process, to: NodeName, frame: Frame) -> None:
@@ -589,38 +562,15 @@ class Machines(World):
             if self.processes[sender.name] is sender:
                 receivers.reverse()
         for receiver in receivers:
-            link = (here, self._places[receiver.node])
-            if link not in self._apart and self._is_open(sender, receiver, link):
+            link, newest = (here, self._places[receiver.node]), self.processes[sender.name]
+            if self.tcp.is_open(link, sender.node, receiver.node, newest.node):
                 self._trace.note(self.elapsed_ms, to, frame.trace)
                 event = MessagesReceived(sender.node, frame.read())
-                if (self._lags or self._lossy) and (delay_ms := self._delay_ms(link)) is not None:
+                if (delay_ms := self.tcp.delay_ms(link)) is not None:
                     self.after(delay_ms, partial(self._post, receiver, event))
                 else:
                     self._post(receiver, event)
                 return
-
-    def _is_open(self, sender: Process, receiver: Process, link: tuple[str, str]) -> bool:
-        """Return whether a link is open. It needs both ways, and the newest of a name wins."""
-        now, until, newest = self.elapsed_ms, self._open_until, self.processes[sender.name]
-        if link[::-1] not in self._apart:
-            until[sender.node, receiver.node] = now + _LINK_SILENCE_MS
-        elif now >= until.get((sender.node, receiver.node), 0):
-            return False
-        return newest is sender or now >= until.get((newest.node, receiver.node), 0)
-
-    def _delay_ms(self, link: tuple[str, str]) -> int | None:
-        now, arrival = self.elapsed_ms, self._arrivals_ms.get(link, 0)
-        for until, share in filter(None, map(self._lossy.get, link if link[0] != link[1] else ())):
-            if arrival < now < until:  # Otherwise the frame shares a packet that is being repeated.
-                wait_ms = _RESEND_MS
-                while self._chance.random() < share:
-                    arrival = self._arrivals_ms[link] = min(until, max(arrival, now) + wait_ms)
-                    wait_ms = min(2 * wait_ms, _LINK_SILENCE_MS)
-        for cut, links, most_ms, ramp_ms in self._lags:
-            if now < cut.end and link in links:
-                due = min(cut.end, now + min(most_ms, most_ms * (now - cut.begin) // ramp_ms))
-                arrival = self._arrivals_ms[link] = max(arrival, due)
-        return arrival - now if arrival >= now else None
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
         if isinstance(effect, Deliver):
@@ -632,7 +582,3 @@ class Machines(World):
             self._queries.pop(effect.request)(effect)
             return
         super()._carry_out(process, effect)
-
-
-def _pairs_of(cut: Cut, *, one_way: bool) -> list[tuple[str, str]]:
-    return [*product(cut.side, cut.other), *(() if one_way else product(cut.other, cut.side))]
