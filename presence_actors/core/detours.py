@@ -132,14 +132,22 @@ class Detours:
         if peer.node != frame.sender:
             peer.node, peer.newest = frame.sender, LONG_AGO
         peer.seen_at = now
-        first, span_ms = frame.messages[0] if frame.messages else None, self._knobs.peer_silence_ms
-        if isinstance(first, Detour) and (first.sender, first.to) == (frame.sender, self._name):
+        span_ms = self._knobs.peer_silence_ms
+        has_detours = frame.messages and isinstance(frame.messages[0], Detour)
+        if has_detours and (probe := self._probe_in(frame)):
             # A probe is as late as the frames that came round, plus its lag behind them.
-            late_ms += peer.newest - first.sent
+            late_ms += peer.newest - probe.sent
         elif now - peer.detoured_at < span_ms <= now - peer.heard_at:
             return  # `late_ms` may be that of a frame which has overtaken this one.
         if late_ms < span_ms:
             peer.heard_at = now
+
+    def _probe_in(self, frame: MessagesReceived) -> Detour | None:
+        """Return the sender's probe. It may follow what we are to carry to others."""
+        detours = (one for one in frame.messages if isinstance(one, Detour))
+        return next(
+            (one for one in detours if (one.sender, one.to) == (frame.sender, self._name)), None
+        )
 
     def take(self, carrier: NodeId, detour: Detour, now: Instant) -> tuple[bool, list[Send]]:
         """Return whether a detour's messages are for us, and what to send because of it."""

@@ -1595,4 +1595,28 @@ MUTANTS: Final = (
         "tests/unit/core/session/test_machine.py",
         "backoff_of_the_last_welcome",
     ),
+    Mutant(
+        "withhold a stock client's rooms after a lapse, as after a restart",
+        "presence_actors/core/gateway/clients/lifecycle.py",
+        "note_closed(has_lapsed=True)",
+        "note_closed()",
+        _PROMISE,
+        "a-young-gateway-lapses",
+    ),
+    Mutant(
+        "overlook a probe behind the frames for others",
+        "presence_actors/core/detours.py",
+        "(one for one in frame.messages if isinstance(one, Detour))",
+        "frame.messages[:1]",
+        _PROMISE,
+        "a-detour-takes-a-late-link",
+    ),
+    Mutant(
+        "let an announcement end a lapse",
+        "presence_actors/core/replica/gateways/liveness.py",
+        " or (g in named and g in self._contacts)",
+        "",
+        "tests/unit/core/replica/gateways/test_liveness.py",
+        "only_a_beat_ends_a_lapse",
+    ),
 )

@@ -66,6 +66,8 @@ class GatewayState(Context):
         if len(self.listed_urls) > GRACE_ATTEMPTS_MAX:
             self.listed_urls.sort(key=lambda _: self.rng.random())
 
-    def note_closed(self) -> None:
+    def note_closed(self, *, has_lapsed: bool = False) -> None:
         """Record that no client can get in here at present."""
-        self.returns.keep_out(self.now, is_closed=True, has_own=bool(self.sessions))
+        self.returns.keep_out(
+            self.now, is_closed=True, has_own=bool(self.sessions), has_lapsed=has_lapsed
+        )

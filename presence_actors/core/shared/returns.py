@@ -164,9 +164,17 @@ class GatewayReturns(Returns):
         self._turned_away_until = self._closed_until = LONG_AGO
         #: Like `_closed_until`, for the times at which it had sessions to lose.
         self._own_until = LONG_AGO
+        #: The same without lapses, and since when that has been in the future without a break.
+        self._busy_since = self._busy_until = LONG_AGO
 
     def keep_out(
-        self, now: Now, retry_after_ms: int = 0, *, is_closed: bool = False, has_own: bool = True
+        self,
+        now: Now,
+        retry_after_ms: int = 0,
+        *,
+        is_closed: bool = False,
+        has_own: bool = True,
+        has_lapsed: bool = False,
     ) -> None:
         """Record that the service keeps clients out at this moment.
 
@@ -175,6 +183,7 @@ class GatewayReturns(Returns):
             retry_after_ms: How long they were told to wait.
             is_closed: Whether this gateway takes nobody. Otherwise it has turned somebody away.
             has_own: Whether it has sessions. One that is only slow to start delays no later ones.
+            has_lapsed: Whether it is closed for want of a lease, and not by its load.
         """
         until = now.instant + retry_after_ms + self._backoff_ms
         if is_closed:
@@ -183,6 +192,29 @@ class GatewayReturns(Returns):
             self._turned_away_until = max(self._turned_away_until, until)
         if has_own:
             self._own_until = max(self._own_until, until)
+        if has_own and not has_lapsed:
+            self._note_busy(until, now)
+
+    def note_refusals(self, left_ms: int, now: Now) -> None:
+        """Also count them as load."""
+        if left_ms:
+            super().note_refusals(left_ms, now)
+            self._note_busy(now.instant + left_ms, now)
+
+    def _note_busy(self, until: int, now: Now) -> None:
+        if now.instant > self._busy_until:
+            self._busy_since = now.instant
+        self._busy_until = max(self._busy_until, until)
+
+    def restart_ends_at(self, began: int) -> int:
+        """Return until when a zone counts as restarting, if its oldest process `began` then.
+
+        The load of the returning clients prolongs that. Other hindrances, and later ones, only
+        prolong the waits.
+        """
+        usual = began + self.restart_ms
+        busy_until = self._busy_until if self._busy_since <= usual else usual
+        return min(max(usual, busy_until), usual + self._knobs.unreachable_ms_max)
 
     def kept_out_until(self, now: Now) -> int:  # noqa: ARG002  # a worker's answer depends on it
         """Return until when the clients of this gateway's sessions may still return."""

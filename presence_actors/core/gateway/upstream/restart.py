@@ -131,8 +131,7 @@ class Restart:
         return self._unsure_at > earliest and self._due() > earliest
 
     def _due(self) -> int:
-        returns = self._context.returns
-        return returns.due(self._running_since, returns.restart_ms, self._context.now)
+        return self._context.returns.restart_ends_at(self._running_since)
 
     def ends_at(self) -> WallMs:
         """Return for operators when the replicas will probably end their wait."""

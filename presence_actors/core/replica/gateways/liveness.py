@@ -237,7 +237,12 @@ class GatewayLiveness:
 
     def _count_lapses(self, now: Now) -> None:
         heard = {g for g, one in self._contacts.items() if now.instant - one.at < self._after_ms}
-        self.lapses = {g: named for g, named in self.lapses.items() if g in heard}
+        # Its word on itself stands until its next beat. Else an announcement would seem to end it.
+        self.lapses = {
+            g: named if g in heard else (g,)
+            for g, named in self.lapses.items()
+            if g in heard or (g in named and g in self._contacts)
+        }
         before = self.lapsed
         back = {g for g in heard if self._contacts[g].beat and g not in self.lapses.get(g, ())}
         self.lapsed = {one for g, named in self.lapses.items() for one in named if one != g} - back

@@ -218,6 +218,13 @@ class Troubles:
                 sick.add(here)
         return sick
 
+    def _knows_of(self, machine: str, worker: Process) -> bool:
+        """Return whether a machine has a worker's address. A replaced node gets no directory."""
+        world = self._world
+        here = [one for one in world.running if world.place_of(one) == machine]
+        is_replaced = bool(here) and all(world.processes[one.name] is not one for one in here)
+        return not is_replaced or next(o for o in world.running if o.name == worker.name) is worker
+
     def _survey(self) -> None:
         world, plan, sick = self._world, self._plan, self._sick()
         for machine, need in product(sorted(sick), (ALL, READY)):
@@ -234,7 +241,9 @@ class Troubles:
             well = [
                 one
                 for one in world.running
-                if not is_gateway(one.name) and world.place_of(one) in places
+                if not is_gateway(one.name)
+                and world.place_of(one) in places
+                and self._knows_of(machine, one)
             ]
             out = [
                 shard

@@ -50,6 +50,23 @@ def beats(returns: WorkerReturns, sender: str, now: int, runs_ms: int = OLD, **f
 # --- the rule
 
 
+@pytest.mark.parametrize(
+    ("times", "has_lapsed", "ends"),
+    [
+        ([70 * S], False, 145 * S),
+        ([70 * S, 140 * S], False, 215 * S),
+        ([70 * S], True, RESTART),
+        ([80 * S], False, RESTART),
+    ],
+    ids=["a crowd", "a crowd that lasts", "a lapse", "a crowd long afterwards"],
+)
+def test_only_the_load_that_follows_a_restart_prolongs_it(times, has_lapsed, ends) -> None:
+    returns = gateway()
+    for now in times:
+        returns.keep_out(at(now), is_closed=True, has_lapsed=has_lapsed)
+    assert returns.restart_ends_at(0) == ends
+
+
 def test_a_client_has_had_her_chance_only_with_news_from_after_her_time() -> None:
     had = [gateway().has_had_chance(0, GRACE, News(one), at(OLD)) for one in (GRACE - 1, GRACE)]
     assert had == [False, True]

@@ -176,3 +176,18 @@ def test_a_beat_from_before_a_stall_is_no_news_to_a_new_replica() -> None:
     hears(woken, now, G1)
     new.note_reports(woken.reports(), at(now), is_level=True, delays=woken.delays(at(now)))
     assert silent(new, now, G0_LATER) == {G0: 1_000}
+
+
+@pytest.mark.parametrize(("beat", "lapsed"), [(0, {G1}), (2 * SILENT, set())])
+def test_only_a_beat_ends_a_lapse_after_a_silence_and_no_announcement(beat, lapsed) -> None:
+    """On a lossy link a lapsed gateway keeps attaching, and its late news would delay leaves."""
+    found, naming = liveness(), {G0: (G1,), G1: (G1,)}
+    for now, gateways in ((100, (G0, G1)), (2 * SILENT, (G0,))):
+        reports = [GatewayReport(gateway, None, now) for gateway in gateways]
+        found.note_reports(reports, at(now), is_level=True, lapses=naming)
+        found.sweep(at(now), lambda _: False)
+    attachment = AttachedGateway(G1, 2, None, Instant(now))
+    attachment.whole, attachment.beat = True, beat
+    found.note_attached(attachment, at(now), is_synced=True)
+    found.sweep(at(now), lambda _: False)
+    assert found.lapsed == lapsed
