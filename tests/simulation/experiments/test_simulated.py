@@ -25,6 +25,7 @@ from presence_actors.lab.experiments.schedule import (
 from presence_actors.lab.experiments.simulated import play
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from presence_actors.lab.experiments.workload import draw_schedule
+from presence_actors.lab.sim.cluster.tcp import REDIAL_MS_MAX
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -106,7 +107,7 @@ def test_a_user_who_moves_across_a_cut_acts_at_the_new_site() -> None:
     experiment = _short("halves", duration_ms=2_000)
     move = Action(1_500, 0, Verb.MOVE, 1, Status.ONLINE)
     change = Action(1_600, 0, Verb.SET, 1, Status.AWAY)
-    history = _play(experiment, _scripted(experiment, move, change, end_ms=5_000))
+    history = _play(experiment, _scripted(experiment, move, change, end_ms=5_000 + REDIAL_MS_MAX))
     here, there = (_shown(history, site=site, user=0) for site in (1, 0))
     assert here[0][1] is there[-1][1] is Status.AWAY
     assert here[0][0] < 1_700
@@ -124,12 +125,12 @@ def test_the_old_site_of_a_move_across_a_cut_counts_no_false_offline_even_with_a
 def test_a_one_way_cut_closes_the_link_so_that_both_sites_doubt() -> None:
     """Site 1 keeps receiving until site 0 closes the silent link."""
     experiment = _short("one-way")
-    history = _play(experiment, _scripted(experiment, end_ms=HEAL_MS + 2_000))
+    history = _play(experiment, _scripted(experiment, end_ms=HEAL_MS + 2_000 + REDIAL_MS_MAX))
     (deaf_ms, doubt), (back_ms, online) = _shown(history, site=0, user=1)
     (mute_ms, _), _ = _shown(history, site=1, user=0)
     assert (doubt, online) == (Status.DOUBT, Status.ONLINE)
     assert FAULT_MS + 2_500 < deaf_ms < mute_ms - 500 < FAULT_MS + 5_000
-    assert HEAL_MS < back_ms < HEAL_MS + 1_500
+    assert HEAL_MS < back_ms < HEAL_MS + 1_500 + REDIAL_MS_MAX
 
 
 def test_a_slow_link_delays_a_change_by_its_delay() -> None:
@@ -256,7 +257,9 @@ def test_devices_that_were_sent_to_another_site_notice_its_loss() -> None:
     experiment = Experiment(
         topology="custom",
         faults=("2s cut b for 15s", "40s power-off c"),
-        strategies=(Strategy.OURS_QUICK,),
+        strategies=(Strategy.OURS,),
+        # With the quick heartbeats too, a device might notice before the schedule moves it.
+        settings={"lease_ms": 9_000},
         zones=1,
         users=9,
         actions=0,
@@ -264,7 +267,7 @@ def test_devices_that_were_sent_to_another_site_notice_its_loss() -> None:
         cool_down_ms=10_000,
     )
     schedule = draw_schedule(experiment, 0)
-    history = play(experiment, schedule, lambda *_: None, Strategy.OURS_QUICK)
+    history = _play(experiment, schedule)
     sites = {one.user: one.site for one in history.service if one.is_served and one.at_ms < 40_000}
     strays = {user for user, site in sites.items() if (schedule.initial[user], site) == (1, 2)}
     assert {one.user for one in history.stranded} == strays != set()

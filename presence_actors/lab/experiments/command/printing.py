@@ -168,11 +168,14 @@ class TrialProgress:
             text += f"; a run plays for {trial.experiment.end_ms / 1_000:.0f} s after its start"
         self.show(text)
 
-    def repeat(self, trial: Trial) -> None:
+    def repeat(self, trial: Trial, why: object) -> None:
         """Say that a trial gets a second attempt, which adds to the work."""
         self._total += _weight(trial)
         self._bar.update(self._task, total=self._total)
-        self._console.print(f"{_title(trial)} fell behind its schedule, and will run again alone")
+        self._console.print(
+            f"{_title(trial)} fell behind its schedule, and will run again alone: {why}",
+            markup=False,
+        )
 
     def finish(self, trial: Trial) -> None:
         """Count a trial as done."""

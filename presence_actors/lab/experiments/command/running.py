@@ -353,7 +353,7 @@ def _results(
         if not isinstance(future.exception(), FellBehind):
             yield future.result()
             continue
-        progress.repeat(trial)
+        progress.repeat(trial, future.exception())
         _await(futures, trial, progress)
         with in_processes(_run_in_child, [trial], 1, tune_collector) as again:
             _await(again, trial, progress)

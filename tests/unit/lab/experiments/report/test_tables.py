@@ -110,7 +110,7 @@ def test_a_run_that_is_repeated_adds_to_the_work_that_is_left(capsys, monkeypatc
     progress = printing.TrialProgress([trial])
 
     progress.finish(trial)
-    progress.repeat(trial)
+    progress.repeat(trial, "it was late")
     progress.wait_for(trial)
     progress.finish(trial)
 
