@@ -3,12 +3,18 @@
 defmodule Rival.Tracker do
   use Phoenix.Tracker
 
-  def init(_), do: {:ok, nil}
+  def init(_), do: {:ok, %{}}
 
-  def handle_diff(_, state) do
+  # An update is a leave and a join, and `list` can fall between them. A diff has both.
+  def handle_diff(%{"users" => {joins, leaves}}, entries) do
+    joined = Map.new(joins, fn {user, meta} -> {meta.phx_ref, {user, meta.device}} end)
+    entries = entries |> Map.merge(joined) |> Map.drop(for {_, meta} <- leaves, do: meta.phx_ref)
+    Agent.update(Rival.Entries, fn _ -> Map.values(entries) end)
     Phoenix.PubSub.local_broadcast(Rival.PubSub, "watchers", :changed)
-    {:ok, state}
+    {:ok, entries}
   end
+
+  def handle_diff(_, entries), do: {:ok, entries}
 end
 
 defmodule Rival do
@@ -50,7 +56,7 @@ defmodule Rival do
   end
 
   defp show(socket, users, before) do
-    listed = Rival.Tracker |> Tracker.list("users") |> Enum.group_by(&elem(&1, 0), &elem(&1, 1).device)
+    listed = Rival.Entries |> Agent.get(& &1) |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
     shown = Map.new(users, &{&1, status(Map.get(listed, &1, []))})
 
     changes =
@@ -95,6 +101,7 @@ Logger.configure(level: :none)
 
 tracker = [name: Rival.Tracker, pubsub_server: Rival.PubSub, down_period: down_ms, broadcast_period: period_ms]
 {:ok, _} = Supervisor.start_link([{Phoenix.PubSub, name: Rival.PubSub}], strategy: :one_for_one)
+{:ok, _} = Agent.start_link(fn -> [] end, name: Rival.Entries)
 {:ok, _} = Phoenix.Tracker.start_link(Rival.Tracker, [], tracker)
 
 # Erlang does not dial a lost node again, so a clustering library does.
