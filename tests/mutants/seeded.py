@@ -1619,4 +1619,12 @@ MUTANTS: Final = (
         "tests/unit/core/replica/gateways/test_liveness.py",
         "only_a_beat_ends_a_lapse",
     ),
+    Mutant(
+        "keep guessing the time from late messages",
+        "presence_actors/core/shared/clocks.py",
+        "echo is None and reading.late_ms <= self._slack_ms",
+        "echo is None",
+        _PROMISE,
+        "a-successor-starts-behind-late-links",
+    ),
 )

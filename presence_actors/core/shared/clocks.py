@@ -168,7 +168,9 @@ class PeerClocks:
         # Without an echo, the first round trip is still under way.
         reading.late_ms = max(0, now - (reading.met if echo is None else echo - reading.lost_ms))
         if name in self._machines:
-            late_ms = None if echo is None else reading.late_ms
+            # A late message shows a clock as slow. So a guess ends once the echo is overdue.
+            is_guess = echo is None and reading.late_ms <= self._slack_ms
+            late_ms = None if is_guess else reading.late_ms
             self._note_wall(self._machines[name], timing.wall - now, late_ms)
         if not self._has_votes and reading.late_ms <= self._slack_ms:
             self._take_word(name, timing)

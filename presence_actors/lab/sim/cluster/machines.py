@@ -521,6 +521,10 @@ class Machines(World):
         """Return whether a process runs on a machine that the head reaches."""
         return process.alive and process.inbox is None and self._ray.reaches(self.place_of(process))
 
+    def is_supervised(self, machine: str) -> bool:
+        """Return whether the head reaches a machine."""
+        return self._ray.reaches(machine)
+
     def hears_supervisor(self, name: NodeName) -> bool:
         """Return whether a new directory reaches a process. Otherwise it gets it later."""
         return self.answers_supervisor(self.processes[name])

@@ -3,10 +3,11 @@
 This follows from the faults, and from where the processes run. It never asks the service.
 
 A machine is *sick* while a fault strikes it, while it reaches fewer than half of its zone's
-machines, and while one of its links is broken with no healthy machine to go round by. A shard is
-*out* at a machine that reaches no healthy one of its zone with the shard's data. Nothing is
-demanded of either. Nor is it in the moment after a fault strikes, in which gateways change their
-replicas. After three outages in a row, a machine's fault lasts until it has been steady a minute.
+machines that know of it, and while one of its links is broken with no healthy machine to go round
+by. A shard is *out* at a machine that reaches no healthy one of its zone with the shard's data.
+Nothing is demanded of either. Nor is it in the moment after a fault strikes, in which gateways
+change their replicas. After three outages in a row, a machine's fault lasts until it has been
+steady a minute.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Machines
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
-from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, READY, RESTART, Cut, Record
+from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, READY, RESTART, Cut, Record
 from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]
@@ -53,6 +54,8 @@ class Troubles:
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
         self._overloads: dict[str, int] = {}
         self._awaits_until: dict[str, int] = {}
+        #: {machine that the head cannot reach: since when}. It knows of no later process.
+        self._uninformed: dict[str, int] = {}
         users = [one.user for one in plan.people] + [one.user for one in record.screens]
         topics = {user: user_topic("default", user) for user in users}
         topics |= {room: Topic(f"default/{room}") for room in ROOMS}
@@ -92,6 +95,10 @@ class Troubles:
         world, record = self._world, self._record
         is_faulty = bool(record.faults) and record.faults[-1][1] + 2 * FRESH_MS > world.elapsed_ms
         self._follow_data(is_faulty=is_faulty)
+        apart = (at for at in self._all if not world.is_supervised(at))
+        self._uninformed = {
+            at: self._uninformed.get(at, world.elapsed_ms - _ROUND_MS) for at in apart
+        }
         if is_faulty:
             self._survey()
             self._note_restarts()
@@ -197,6 +204,13 @@ class Troubles:
         places = [{*map(world.place_of, workers.values())} for workers in (newest, oldest)]
         return [{*machines} - {*world.fates, *world.absent}, *places]
 
+    def _has_vote(self, machine: NodeName, voter: NodeName) -> bool:
+        """Return whether a machine reaches a voter that knows of its processes."""
+        world, since = self._world, self._uninformed.get(voter, NEVER)
+        here = (one for one in world.running if world.place_of(one) == machine != voter)
+        is_known = all(world.started_ms[one.node] <= since for one in here)
+        return is_known and self._reaches(machine, voter)
+
     def _sick(self) -> set[str]:
         world = self._world
         sick: set[str] = {*filter(self._is_down, self._all)}
@@ -207,7 +221,7 @@ class Troubles:
             machines = machines_of(self._plan, zone)
             running = {world.place_of(one) for one in world.running if one.name in machines}
             for machine, voters in product(machines, self._voters(machines)):
-                reached = sum(at in running and self._reaches(machine, at) for at in voters)
+                reached = sum(at in running and self._has_vote(machine, at) for at in voters)
                 if 2 * reached < len(voters):
                     sick.add(machine)
         for one in world.running:
