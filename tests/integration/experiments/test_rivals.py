@@ -3,6 +3,7 @@
 import os
 import subprocess
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
 from multiprocessing import get_context
 
 import pytest
@@ -18,7 +19,17 @@ from presence_actors.lab.experiments.schedule import FellBehind
 from tests.integration.machines.conftest import require, require_programs
 from tests.project_files import ROOT
 
-pytestmark = [pytest.mark.sockets, pytest.mark.long, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.sockets, pytest.mark.long, pytest.mark.timeout(1_800)]
+
+
+@contextmanager
+def with_programs():
+    require(why_unavailable())
+    with pytest.MonkeyPatch.context() as patch:
+        for programs in ROOT.glob("build/rival-programs/*/bin"):
+            patch.setenv("PATH", str(programs), prepend=os.pathsep)
+        require_programs("etcd", "redis-server")
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -28,22 +39,30 @@ def reports(tmp_path_factory):
     out = tmp_path_factory.mktemp("rivals")
     command = ["make", "rivals", "ROWS=cut lost-machine", f"OUT={out}", "ARGS=--repeat=1"]
     subprocess.run(command, cwd=ROOT, check=True)
-    assert (out / "trade-off.png").exists()
-    return read_report(out / "cut"), read_report(out / "lost-machine")
+    assert (out / "rivals.png").exists()
+    return [
+        {path.parent.name: read_report(path) for path in out.glob(f"*/{row}")}
+        for row in ("cut", "lost-machine")
+    ]
 
 
-def medians(report, key):
-    return {one.label: one.median(key) for one in report.outcomes}
+def medians(groups, key):
+    return {
+        one.label if group == "rivals" else group: one.median(key)
+        for group, report in groups.items()
+        for one in report.outcomes
+    }
 
 
-def test_a_cut_that_outlasts_a_timeout_causes_wrong_actions_unless_it_is_guarded(reports):
+def test_a_cut_causes_wrong_actions_in_each_product_and_in_no_guarded_design(reports):
     wrong = medians(reports[0], "wrong_actions")
-    assert wrong["ours"] == wrong["ours-quick"] == wrong["fence-20s"] == 0
-    assert min(wrong["timeout-30s"], wrong["timeout-75s"]) > 20
+    assert [wrong.pop(one) for one in ("ours", "ours-tuned", "etcd-five", "etcd-zoned")] == [0] * 4
+    assert min(wrong.values()) > 0
+    assert min(wrong["redis"], wrong["socketio"]) > 20
 
 
 def test_each_rival_is_right_until_the_fault(reports):
-    for report in reports:
+    for report in (one for groups in reports for one in groups.values()):
         for outcome in report.outcomes:
             series = outcome.runs[0].series
             errors = (series.false_offline, series.ghosts, series.stale, *series.doubted)
@@ -52,17 +71,23 @@ def test_each_rival_is_right_until_the_fault(reports):
 
 def test_users_who_vanish_with_a_machine_are_reported_and_those_who_move_are_not(reports):
     wrong, slowest = (medians(reports[1], key) for key in ("wrong_actions", "longest_leave_s"))
-    assert wrong["ours"] == wrong["timeout-30s"] == wrong["fence-20s"] == 0
-    assert 15 < slowest["timeout-30s"] < 35
+    assert set(wrong.values()) == {0}
+    assert all(45 < slowest[one] < 70 for one in ("redis", "etcd-five", "etcd-zoned", "ours-tuned"))
     assert 75 < slowest["ours"] < 110
 
 
 def test_the_model_ttl_predicts_real_redis(reports):
-    cut = reports[0]
-    (trial,) = trials_of(replace(cut.experiment, strategies=("ttl",), ttl_ms=(30_000,)))
-    model = run_trial(trial).run.measures
+    cut = replace(
+        reports[0]["ours"].experiment,
+        strategies=("ttl",),
+        ttl_ms=(30_000,),
+        systems=(f"{RIVALS}/redis.mjs --ttl 30s",),
+    )
+    trials = trials_of(cut, systems=own_systems(cut, []))
+    with with_programs():
+        real, model = (run_trial(one).run.measures for one in trials)
     for key in ("wrong_actions", "false_offlines", "right_share", "doubt_share", "leave_s"):
-        assert model[key] == pytest.approx(medians(cut, key)["timeout-30s"], rel=0.2), key
+        assert model[key] == pytest.approx(real[key], rel=0.2), key
 
 
 # Each rival in two zones of three machines, with second devices.
@@ -116,12 +141,8 @@ def installed():
 @pytest.fixture(scope="module")
 def runs(installed):
     """Return the run of each fault and rival. One that falls behind is repeated alone."""
-    require(why_unavailable())
     keys = [(fault, rival) for fault, rivals in RUNS.items() for rival in rivals]
-    with pytest.MonkeyPatch.context() as patch:
-        for programs in ROOT.glob("build/rival-programs/*/bin"):
-            patch.setenv("PATH", str(programs), prepend=os.pathsep)
-        require_programs("etcd", "redis-server")
+    with with_programs():
         with ProcessPoolExecutor(7, get_context("spawn")) as pool:
             futures = {key: pool.submit(run_trial, trial_of(*key)) for key in keys}
         found = [
@@ -193,9 +214,10 @@ def test_a_quick_restart_loses_nobody_and_leaves_no_ghost(runs, rival):
     [
         ("fence.mjs --lease 20", "--lease must be a time such as 30s"),
         ("fence.mjs --lease 5s", "--lease must be at least 6s"),
+        ("fence.mjs --members 4", "--members must be 3 or 5"),
         ("redis.mjs --lease 20s", "Its options, with their defaults: --ttl 45s"),
     ],
-    ids=range(3),
+    ids=range(4),
 )
 def test_a_rival_explains_a_bad_argument(installed, words, error):
     command = ["node", *words.split(), "serve", "0", "127.0.0.1"]

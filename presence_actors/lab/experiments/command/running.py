@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager
+from functools import cache, partial
 from importlib import metadata
 from itertools import count, islice
 from pathlib import Path
@@ -54,7 +55,7 @@ from presence_actors.lab.experiments.runner import (
     trials_of,
     why_left_out,
 )
-from presence_actors.lab.experiments.schedule import FellBehind
+from presence_actors.lab.experiments.schedule import PLAYING, FellBehind, Progress
 from presence_actors.lab.experiments.trace import Excerpt, read_trace
 from presence_actors.lab.experiments.workload import draw_schedule
 from presence_actors.lab.process_pool import in_processes
@@ -63,6 +64,7 @@ from presence_actors.runtime.gc_tuning import tune_collector
 __all__ = ["Output", "compare", "judge", "run_all", "run_one", "run_sweep"]
 
 _PROJECT: Final = Path(__file__).parents[4]
+_TURN_SECONDS: Final = 2.0
 
 
 class Output(NamedTuple):
@@ -316,20 +318,20 @@ def _finished(
 ) -> Iterator[Iterator[Finished]]:
     """Yield the trials' results in order."""
     if jobs == 1:
-        yield (_run_collected(trial, progress) for trial in trials)
+        yield (_run_here(trial, progress) for trial in trials)
         return
     real = [trial for trial in trials if trial.contender.on is not Target.SIM]
     virtual = [trial for trial in trials if trial.contender.on is Target.SIM]
     with ExitStack() as stack:
         # Real runs mostly wait, and have deadlines. Virtual ones take the time that they leave.
-        pools = {False: (real, jobs, tune_collector), True: (virtual, jobs, tune_collector)}
-        if real:
-            pools[True] = virtual, min(jobs, cores()), _in_spare_time
-        started = {
-            is_virtual: iter(stack.enter_context(in_processes(_run_in_child, *pool)))
-            for is_virtual, pool in pools.items()
-            if pool[0]
+        turns = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="presence-turns-")))
+        in_turn = partial(_run_in_turn, turns if jobs > cores() else None)
+        spare = (min(jobs, cores()), _in_spare_time) if real else (jobs, tune_collector)
+        pools = {
+            False: real and in_processes(in_turn, [*enumerate(real)], jobs, tune_collector),
+            True: virtual and in_processes(_run_in_child, virtual, *spare),
         }
+        started = {kind: iter(stack.enter_context(pool)) for kind, pool in pools.items() if pool}
         futures = [next(started[trial.contender.on is Target.SIM]) for trial in trials]
         for trial, future in zip(trials, futures, strict=True):
             future.add_done_callback(lambda _future, trial=trial: progress.finish(trial))  # type: ignore[misc]
@@ -366,25 +368,45 @@ def _await(futures: list[Future[Finished]], trial: Trial, progress: TrialProgres
         progress.wait_for(trial)
 
 
-def _run_in_child(trial: Trial) -> Finished:
+def _run_in_turn(turns: Path | None, numbered: tuple[int, Trial]) -> Finished:
+    """Start a real trial a moment after the one before it has begun to play.
+
+    Starts take whole cores, and so do faults at the same moment. That would void the other runs.
+    """
+    number, trial = numbered
+    if turns is None:
+        return _run_in_child(trial)
+    while number and not (turns / str(number - 1)).exists():
+        time.sleep(_TURN_SECONDS / 10)
+    time.sleep(_TURN_SECONDS)
+    pass_on = cache((turns / str(number)).touch)
+    try:
+        return _run_in_child(trial, lambda step, _: pass_on() if step == PLAYING else None)
+    finally:
+        pass_on()
+
+
+def _run_in_child(trial: Trial, progress: Progress = lambda _step, _done: None) -> Finished:
     """Run a trial. On SIGTERM, remove its files, and take no further one."""
     terminated = 128 + signal.SIGTERM
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(terminated))
     try:
-        return _run_collected(trial)
+        return _run_collected(trial, progress)
     except SystemExit:
         os._exit(terminated)
     finally:
         signal.signal(signal.SIGTERM, before)
 
 
-def _run_collected(trial: Trial, progress: TrialProgress | None = None) -> Finished:
+def _run_here(trial: Trial, progress: TrialProgress) -> Finished:
+    finished = _run_collected(trial, partial(progress.advance, trial))
+    progress.finish(trial)
+    return finished
+
+
+def _run_collected(trial: Trial, progress: Progress) -> Finished:
     try:
-        if progress is None:
-            return run_trial(trial)
-        finished = run_trial(trial, lambda step, done: progress.advance(trial, step, done))
-        progress.finish(trial)
-        return finished
+        return run_trial(trial, progress)
     finally:
         # A simulated world is one large cycle, which a tuned collector never reaches.
         gc.collect()
