@@ -146,6 +146,7 @@ class Promise(Scenario):
     def _has_restarted(self, whole_ms: int) -> bool:
         """Return whether processes have had time to start or steady, and clients to return."""
         is_up = whole_ms >= FRESH_MS or all(one.alive for one in self.world.processes.values())
+        self._troubles.note_restarts()  # Its last round may be older than the starts.
         return is_up and self.world.elapsed_ms > self._troubles.aftermath_until
 
     def check_end(self) -> Violation | None:

@@ -101,7 +101,7 @@ class Troubles:
         }
         if is_faulty:
             self._survey()
-            self._note_restarts()
+            self.note_restarts()
         for machine, (count, end) in self._outages.items():
             # The judge allows each machine the other half.
             if count >= _OUTAGES <= self._plan.workers and world.elapsed_ms < end + _STEADY_MS // 2:
@@ -113,7 +113,7 @@ class Troubles:
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
         world.after(_ROUND_MS, self._round)
 
-    def _note_restarts(self) -> None:
+    def note_restarts(self) -> None:
         """Find the machines that reach no worker of their zone from before the clients' wait.
 
         That wait goes on while the zone keeps clients out, and then for their longest pause.
