@@ -1627,4 +1627,12 @@ MUTANTS: Final = (
         _PROMISE,
         "a-successor-starts-behind-late-links",
     ),
+    Mutant(
+        "await nobody who was given up in a long silence",
+        "presence_actors/core/replica/gateways/liveness.py",
+        "if self.is_dead(gateway) or gateway in self.lapses.get(gateway, ()):",
+        "if False:",
+        _PROMISE,
+        "a_doubt_without_evidence",
+    ),
 )

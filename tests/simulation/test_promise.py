@@ -118,7 +118,9 @@ def test_a_doubt_without_evidence_ends_in_an_offline_that_keeps_its_mark() -> No
     assert looks(alice) == {Look.MAYBE_ABSENT}
     assert (in_room(alice), alice.machine.view(ROOM).quality) == ([], Quality.PARTIAL)
     world.remove_machine("a/w0")
-    world.run(2_000 + 2 * KNOBS.unreachable_after_ms)
+    # It may have had clients until now, and no entry shows that they are awaited.
+    assert not world.run_until(lambda: Look.ABSENT in looks(alice), KNOBS.lost_grace_ms)
+    world.run(KNOBS.startup_grace_ms + 2_000 + 2 * KNOBS.unreachable_after_ms)
     assert looks(alice) == {Look.ABSENT}
 
 

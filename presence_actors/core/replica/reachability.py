@@ -214,6 +214,7 @@ class Reachability:
             # Sessions wait for the shard. A gateway that has just started has seen no sign of that.
             ours = {name_of(context.node): WallMs(started_wall(context.node))}
             reach = msgspec.structs.replace(reach, hiding=reach.hiding | ours)
+        self.memory.note_forgotten(self._liveness.forgot_at)
         self.memory.update(now, self._liveness.news(now), is_ready=context.is_ready)
         reach = msgspec.structs.replace(reach, memory=self.memory.verdict)
         has_trouble = reach.origins or self.zones or reach.holders or self._gossip.unmet()

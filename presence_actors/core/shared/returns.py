@@ -362,6 +362,9 @@ class ShardMemory:
     had clients. Any other one is `LACKING` the sessions of the gateways that were lost before it
     synced; the surviving gateways announce theirs. It is `WHOLE` once those clients have had their
     chance, or a replica that reaches further back has filled it.
+
+    A silence that was too long has cost it sessions too. If their gateway then dies or has lapsed,
+    nobody announces them again. It is then `LACKING` once more.
     """
 
     def __init__(self, returns: WorkerReturns, started: int, now: Now, *, is_first: bool) -> None:
@@ -369,13 +372,19 @@ class ShardMemory:
         self._started = started
         #: Since when this replica, or one that has filled it, has had all sessions.
         self._began = started if is_first else sys.maxsize
+        self._forgot_at = LONG_AGO
         self.verdict = self._state = Memory.NEW if is_first else Memory.LACKING
         self.update(now, News(LONG_AGO), is_ready=False)
 
     @property
     def is_settled(self) -> bool:
-        """Whether the verdict is `WHOLE` for good."""
+        """Whether the verdict is `WHOLE`, and no news can take that back."""
         return self._state is Memory.WHOLE
+
+    def note_forgotten(self, at: int) -> None:
+        """Record when a gateway was last found unable to announce its given-up sessions again."""
+        if at > self._forgot_at:
+            self._forgot_at, self.verdict, self._state = at, Memory.LACKING, Memory.LACKING
 
     def may_change(self, now: Now) -> bool:
         """Return whether `update` can have an effect. This is far cheaper than its arguments."""
@@ -402,7 +411,8 @@ class ShardMemory:
         The wait of another zone is no wait for our clients.
         """
         began = now.instant - age_ms
-        if self.is_settled or began >= min(self._started, self._began):
+        has_forgotten = self._forgot_at > LONG_AGO
+        if self.is_settled or has_forgotten or began >= min(self._started, self._began):
             return
         if theirs is Memory.WHOLE or (theirs is Memory.NEW and self._state is Memory.LACKING):
             self.verdict = self._state = Memory.WHOLE
@@ -422,7 +432,7 @@ class ShardMemory:
             self._began = min(self._began, now.instant)
         lost_at = returns.zone_began
         if is_lacking:
-            lost_at = min(returns.last_loss(self._started, now), self._began)
+            lost_at = max(min(returns.last_loss(self._started, now), self._began), self._forgot_at)
         due = returns.due(lost_at, returns.restart_ms, now)
         if is_ready and news.heard_at >= due:
             self._state = Memory.WHOLE

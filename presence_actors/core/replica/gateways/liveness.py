@@ -49,6 +49,8 @@ class _Contact:
     since: int = 0
     #: The wall time of the last contact, unless it is `HEARD`.
     silent_since: WallMs | None = None
+    #: Whether it had entries shortly before its silence became too long.
+    had_entries: bool = False
 
     def note(self, finding: Finding, now: Now) -> None:
         if (state := self.state.after(finding)) is not self.state:
@@ -83,6 +85,10 @@ class GatewayLiveness:
         #: Those of `silent` that may be running, and when one of them was last found dead.
         self._hiding: set[NodeId] = set()
         self.found_dead_at, self.lost_at = LONG_AGO, WallMs(0)
+        #: Those whose entries were given up in a silence, until they have had the time to announce
+        #: them again. And when one was last found unable to.
+        self._given_up: set[NodeId] = set()
+        self.forgot_at = LONG_AGO
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the rosters. A gateway that is new on one has the usual time to be heard."""
@@ -232,8 +238,8 @@ class GatewayLiveness:
 
     @property
     def has_lapses(self) -> bool:
-        """Whether a sweep has a lapse to find, or to end."""
-        return bool(self.lapses or self.lapsed or self.is_left_behind)
+        """Whether a sweep has a lapse to find or to end, or a long silence to close."""
+        return bool(self.lapses or self.lapsed or self.is_left_behind or self._given_up)
 
     def _count_lapses(self, now: Now) -> None:
         heard = {g for g, one in self._contacts.items() if now.instant - one.at < self._after_ms}
@@ -269,6 +275,8 @@ class GatewayLiveness:
         if not self._hiding.isdisjoint(dead):
             self.found_dead_at, self.lost_at = now.instant, now.wall
         self._hiding = due.keys() - dead
+        if self._hiding or self._given_up:
+            self._follow_given_up(now, has_entries)
         for gateway, contact in due.items():
             contact.note(Finding.ENDED if gateway in dead else Finding.TIMED_OUT, now)
         news = self.news(now)
@@ -280,6 +288,7 @@ class GatewayLiveness:
             # No evidence will come from a zone without a roster.
             is_over = is_overdue and self._rosters[zone_of(gateway)] is None
             if (is_over or self._has_ended(gateway)) and not has_entries(gateway):
+                self._given_up.discard(gateway)
                 del self._contacts[gateway]
                 if len(self._dropped) >= GATEWAYS_TRACKED_MAX:
                     self._dropped.clear()
@@ -289,6 +298,22 @@ class GatewayLiveness:
             if is_overdue and zone_of(gateway) == self._zone:
                 overdue.append(gateway)
         return overdue
+
+    def _follow_given_up(self, now: Now, has_entries: Callable[[NodeId], bool]) -> None:
+        """Find out whether a gateway that was silent for too long announces its sessions again."""
+        for gateway in (one for one in self._hiding if zone_of(one) == self._zone):
+            contact = self._contacts[gateway]
+            over_ms = now.instant - contact.at - self._knobs.unreachable_ms_max
+            if over_ms < 0:  # Later, a peer may have ended them before us.
+                contact.had_entries = has_entries(gateway)
+            elif contact.had_entries and over_ms >= self._after_ms:
+                self._given_up.add(gateway)
+        for gateway in self._given_up - self._hiding:
+            if self.is_dead(gateway) or gateway in self.lapses.get(gateway, ()):
+                self.forgot_at = now.instant
+            elif now.instant - self._contacts[gateway].since < 2 * self._after_ms:
+                continue
+            self._given_up.remove(gateway)
 
     def delays(self, now: Now) -> dict[NodeId, int]:
         """Return how long the reported beats took to arrive, except the quick ones.

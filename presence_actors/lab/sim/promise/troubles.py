@@ -51,6 +51,7 @@ class Troubles:
         self._outages: dict[str, tuple[int, int]] = {}
         #: The faults of single links within a zone. They are no cuts of the record.
         self.links: list[Cut] = []
+        self._counted: list[Cut] = []
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
         self._overloads: dict[str, int] = {}
         self._awaits_until: dict[str, int] = {}
@@ -102,6 +103,7 @@ class Troubles:
         if is_faulty:
             self._survey()
             self.note_restarts()
+            self._count_broken_links()
         for machine, (count, end) in self._outages.items():
             # The judge allows each machine the other half.
             if count >= _OUTAGES <= self._plan.workers and world.elapsed_ms < end + _STEADY_MS // 2:
@@ -112,6 +114,14 @@ class Troubles:
             if age_ms >= FRESH_MS and why != "draining" and not is_replaced:
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
         world.after(_ROUND_MS, self._round)
+
+    def _count_broken_links(self) -> None:
+        """Count a link without a way round it as one outage of its ends."""
+        for link in self._cuts():
+            if link in self.links and link not in self._counted:
+                self._counted.append(link)
+                for machine in (*link.side, *link.other):
+                    self.note_outage(machine, link.end - self._world.elapsed_ms)
 
     def note_restarts(self) -> None:
         """Find the machines that reach no worker of their zone from before the clients' wait.
