@@ -1635,4 +1635,12 @@ MUTANTS: Final = (
         _PROMISE,
         "a_doubt_without_evidence",
     ),
+    Mutant(
+        "count a lapse under new terms at once",
+        "presence_actors/core/shared/doubt_lease.py",
+        " if now >= self._spared_until.get(one, now))",
+        ")",
+        _PROMISE,
+        "new-voters-end-the-lease",
+    ),
 )

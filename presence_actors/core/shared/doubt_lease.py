@@ -191,16 +191,23 @@ class Tally:
         self._refusals: dict[NodeId, tuple[Instant, dict[NodeId, Refusal]]] = {}
         #: {gateway that has lapsed for good: when our roster last had it}.
         self.final: dict[NodeId, Instant] = {}
+        #: New terms can end a lease at once, and its holder still has its notice (`HeldLease`).
+        self._spared_until: dict[NodeId, int] = {}
         #: The result of the last `count`.
         self.lapsed: tuple[NodeId, ...] = ()
         self._counted_at = Instant(0)
 
-    def note_roster(self, roster: Roster | None) -> None:
+    def note_roster(self, roster: Roster | None, now: Instant) -> None:
         """Set the leases. A gateway that has ended while it was lapsed stays so."""
         self._roster = roster or Roster()
         for gateway in filter(self._roster.is_dead, self.lapsed):
             self.final.setdefault(gateway, self._counted_at)
-        self._terms, self._machines = terms_by_gateway(self._roster), _machines_of(self._roster)
+        before, self._terms = self._terms, terms_by_gateway(self._roster)
+        self._machines = _machines_of(self._roster)
+        self._spared_until = {g: at for g, at in self._spared_until.items() if at > now}
+        for gateway, terms in self._terms.items():
+            if before.get(gateway, terms).digest != terms.digest and gateway not in self.lapsed:
+                self._spared_until[gateway] = now + self._knobs.unreachable_after_ms + _MARGIN_MS
 
     def note(self, worker: NodeId, beat_sent: Instant, refusals: dict[NodeId, Refusal]) -> None:
         """Record a worker's newest answer."""
@@ -221,7 +228,8 @@ class Tally:
             for gateway, refusal in refusals.items():
                 if gateway in self._terms and refusal.terms == self._terms[gateway].digest:
                     witnesses.setdefault(gateway, {})[voter] = refusal.is_final
-        lapsed = [one for one in witnesses if self._terms[one].are_ended_by(witnesses[one])]
+        due = (one for one in witnesses if now >= self._spared_until.get(one, now))
+        lapsed = [one for one in due if self._terms[one].are_ended_by(witnesses[one])]
         for gateway in lapsed:
             lasting = {voter for voter, is_final in witnesses[gateway].items() if is_final}
             if self._terms[gateway].are_ended_by(lasting):

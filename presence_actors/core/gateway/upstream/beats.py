@@ -61,7 +61,7 @@ class Beats:
         """Take a new directory, and have its workers sent a beat at once."""
         self.clocks.note_cluster(event.workers, event.gateways, event.roster)
         self.lease.note_roster(event.roster)
-        self.tally.note_roster(event.roster)
+        self.tally.note_roster(event.roster, self._context.now.instant)
         self.due = self._context.now.instant
 
     def note_ack(self, state: WorkerState, ack: BeatAck) -> None:

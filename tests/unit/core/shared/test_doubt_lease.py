@@ -162,7 +162,7 @@ def test_nobody_vouches_for_a_replaced_gateway_or_for_an_unlisted_one():
 @pytest.mark.parametrize("is_final", [False, True])
 def test_a_lapse_needs_most_machines_on_the_same_terms_and_ends_with_their_word(is_final):
     tally, digest = Tally(KNOBS), terms_by_gateway(zone())[G0].digest
-    tally.note_roster(zone())
+    tally.note_roster(zone(), 0)
     for worker, terms, lapsed in (
         ("a/w1/1", digest, ()),
         ("a/w2/1", 0, ()),
