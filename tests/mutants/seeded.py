@@ -1127,7 +1127,7 @@ MUTANTS: Final = (
     Mutant(
         "wait although a peer has all sessions",
         _RETURNS,
-        "if self.is_settled or began >= min(self._started, self._began):",
+        "if self.is_settled or has_forgotten or began >= min(self._started, self._began):",
         "if True:",
         _TABLE,
         "new_cluster",
@@ -1135,7 +1135,7 @@ MUTANTS: Final = (
     Mutant(
         "believe a peer that is no older",
         _RETURNS,
-        "if self.is_settled or began >= min(self._started, self._began):",
+        "if self.is_settled or has_forgotten or began >= min(self._started, self._began):",
         "if self.is_settled:",
         _RULE,
         "older_peer",

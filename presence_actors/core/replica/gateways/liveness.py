@@ -301,14 +301,14 @@ class GatewayLiveness:
 
     def _follow_given_up(self, now: Now, has_entries: Callable[[NodeId], bool]) -> None:
         """Find out whether a gateway that was silent for too long announces its sessions again."""
-        for gateway in (one for one in self._hiding if zone_of(one) == self._zone):
+        for gateway in (one for one in sorted(self._hiding) if zone_of(one) == self._zone):
             contact = self._contacts[gateway]
             over_ms = now.instant - contact.at - self._knobs.unreachable_ms_max
             if over_ms < 0:  # Later, a peer may have ended them before us.
                 contact.had_entries = has_entries(gateway)
             elif contact.had_entries and over_ms >= self._after_ms:
                 self._given_up.add(gateway)
-        for gateway in self._given_up - self._hiding:
+        for gateway in sorted(self._given_up - self._hiding):
             if self.is_dead(gateway) or gateway in self.lapses.get(gateway, ()):
                 self.forgot_at = now.instant
             elif now.instant - self._contacts[gateway].since < 2 * self._after_ms:
