@@ -2,7 +2,7 @@
 
     python examples/rivals/tables.py build/rivals
 
-It writes rivals.csv, with every measure of every run, and from that rivals.md and rivals.png.
+It writes rivals.csv, with every measure of every run, and from that tables.md and rivals.png.
 """
 
 import csv
@@ -140,7 +140,7 @@ def main(folder: Path) -> None:
         writer.writeheader()
         writer.writerows(runs)
     runs = read_runs(folder / "rivals.csv")
-    (folder / "rivals.md").write_text(text := "\n".join(tables(runs)))
+    (folder / "tables.md").write_text(text := "\n".join(tables(runs)))
     picture(runs).savefig(folder / "rivals.png")
     print(f"\n{text}\nAll measures: {folder / 'rivals.csv'}")
 

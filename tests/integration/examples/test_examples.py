@@ -72,6 +72,7 @@ def test_each_example_is_run() -> None:
     there = {Path(name_of(path)).name for path in python_files("examples") if path not in apart}
     there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
     there.remove("toy.py")  # Runs in tests/integration/experiments/test_adapters.py.
+    there.remove("tables.py")  # Runs in tests/integration/experiments/test_rivals.py.
     # The chat's backend runs in tests/integration/browser/test_chat.py.
     # `phi.py` is a strategy, and runs in tests/simulation/experiments/test_own_strategy.py.
     assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "chen.py", "phi.py"}
