@@ -141,8 +141,6 @@ def _of_present(belief: Belief, wrong: Span, truth: Truth) -> Iterator[Mistake]:
 
 # Rules.
 
-#: The promise allows this long after a machine has returned.
-_SETTLED_MS: Final = 120_000
 _DID: Final = {
     Verb.SIGN_IN: "signed in",
     Verb.SIGN_OFF: "signed off",
@@ -207,11 +205,7 @@ def _violations(
         Span(fault.start_ms, (fault.end_ms or schedule.end_ms) + 2 * experiment.fresh_ms)
         for fault in schedule.faults
     ]
-    starting = [
-        Span(fault.end_ms, fault.end_ms + _SETTLED_MS)
-        for fault in schedule.faults
-        if fault.kind.stops_site and fault.end_ms is not None
-    ]
+    starting = [Span(*one) for one in schedule.starting]
     for mistake in sorted(mistakes, key=lambda mistake: mistake.span):
         if mistake.kind is Kind.FALSE_OFFLINE:
             yield _Violation(Rule.FALSE_OFFLINE, mistake.belief, mistake)

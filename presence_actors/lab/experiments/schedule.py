@@ -50,6 +50,10 @@ Link = tuple[int, int]
 #: (user, 0 for her first device or 1 for her second).
 DeviceKey = tuple[int, int]
 
+_SETTLED_MS: Final = 120_000
+#: Ray gives up no machine that has been silent for less.
+_RAY_WAITS_MS: Final = 13_000
+
 
 class Status(IntEnum):
     """The status of a user, in truth or as a site shows it."""
@@ -280,6 +284,22 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         """The end of the last fault, or None if a fault never ends."""
         ends = [fault.end_ms for fault in self.faults if fault.end_ms is not None]
         return max(ends) if len(ends) == len(self.faults) else None
+
+    @property
+    def starting(self) -> list[tuple[int, int]]:
+        """The times that the promise allows after a machine has returned.
+
+        One also returns from a long cut off its zone's head, since Ray then starts its node anew.
+        """
+        size = self.layout.zone_size
+        return [
+            (one.end_ms, one.end_ms + _SETTLED_MS)
+            for one in self.faults
+            if one.end_ms is not None
+            for loses_head in [any(min(link) == max(link) // size * size for link in one.links)]
+            for is_long in [one.end_ms - one.start_ms >= _RAY_WAITS_MS]
+            if one.kind.stops_site or (one.kind is SiteFaultKind.CUT and loses_head and is_long)
+        ]
 
 
 def watched_sites(layout: Layout, faults: Sequence[SiteFault]) -> list[int]:

@@ -57,11 +57,13 @@ def held_back(
     stranded = (*schedule.stranded, *history.stranded)
     spans = [(one.key, one.start_ms + history.patience_ms, one.end_ms) for one in stranded]
     if experiment.pinned and history.service is not None:
-        first_ms, last_ms = schedule.fault_ms, schedule.heal_ms or schedule.end_ms
+        first_ms, heal_ms = schedule.fault_ms, schedule.heal_ms or schedule.end_ms
+        last_ms = max([heal_ms, *(end_ms for _, end_ms in schedule.starting)])
         spans += [
             (key, max(gap.start_ms, first_ms) + experiment.fresh_ms, min(gap.end_ms, last_ms))
             for key, _, gaps in _visits(schedule, history)
             for gap in gaps
+            if gap.start_ms < heal_ms
         ]
     found: dict[DeviceKey, list[Span]] = {}
     for key, start_ms, end_ms in spans:
