@@ -1601,7 +1601,7 @@ MUTANTS: Final = (
         "note_closed(has_lapsed=True)",
         "note_closed()",
         _PROMISE,
-        "a-young-gateway-lapses",
+        "an-old-gateway-lapses",
     ),
     Mutant(
         "overlook a probe behind the frames for others",
