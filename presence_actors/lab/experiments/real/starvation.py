@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
 from presence_actors.lab.experiments.real.network import Machine
@@ -35,11 +36,13 @@ class Starvation:
         samples.append((now, waits))
         while len(samples) > 1 and samples[1][0] <= now - _WINDOW_SECONDS:
             samples.popleft()
-        began, before = samples[0]
-        for key, seconds in waits.items():
-            if (waited := seconds - before.get(key, seconds)) > max(
-                _WINDOW_SECONDS, now - began
-            ) / 2:
+        began, totals = samples[0][0], dict.fromkeys(waits, 0.0)
+        for (earlier, before), (later, after) in pairwise(samples):
+            for key in totals.keys() & before.keys() & after.keys():
+                # Linux can book a whole sleep as one wait, even on an idle host.
+                totals[key] += min(after[key] - before[key], later - earlier)
+        for key, waited in totals.items():
+            if waited > max(_WINDOW_SECONDS, now - began) / 2:
                 raise FellBehind(
                     what=f"a program on the machine {key[0].name} waited for a CPU for "
                     f"{waited:.1f} s of {now - began:.1f} s; free this machine's processors, or "
