@@ -3,12 +3,15 @@
 Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
 have no effect, such as a crash of a dead process or a partition of idle links. A run with only such
 faults proves nothing.
+
+A fault that must be undone is a generator, which yields while the fault lasts. Impairments of links
+end by themselves.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -19,7 +22,6 @@ from crdt.hlc import STAMP_MAX, pack_stamp
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeId, NodeName, ShardId, zone_of
-from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.shared.cursors import write_cursor
@@ -124,7 +126,8 @@ class Nemesis:
         self._log = log
         #: In order of start time.
         self.injected: list[Injected] = []
-        self._ends: dict[int, tuple[Injected, Callable[[], None]]] = {}
+        #: {fault that lasts: the rest of its course}.
+        self._courses: dict[Injected, Iterator[None]] = {}
         self._healed = False
         #: {start of a fault: the copy of a file that it will put back}.
         self._old_files: dict[int, File] = {}
@@ -139,60 +142,60 @@ class Nemesis:
 
     def schedule(self, faults: list[PlannedFault]) -> None:
         """Schedule each fault, with `at_ms` counted from the current time."""
-        for number, fault in enumerate(faults):
-            at = Instant(self._world.instant + fault.at_ms)
-            self._world.at(at, partial(self._begin, number, fault))
+        for fault in faults:
+            self._world.after(fault.at_ms, partial(self._begin, fault))
             if fault.kind is FaultKind.OLD_DISK:
-                self._world.at(Instant(at - int(fault.amount)), partial(self._copy_file, fault))
+                self._world.after(fault.at_ms - int(fault.amount), partial(self._copy_file, fault))
 
     @property
     def active(self) -> list[Injected]:
         """The faults that have started and not ended."""
-        return [injected for injected, _ in self._ends.values()]
+        return [*self._courses]
 
     def heal(self) -> None:
         """End all active faults and cancel those that have not started."""
         self._healed = True
-        for number in list(self._ends):
-            self._end(number)
+        for injected in self.active:
+            self._end(injected)
 
-    def _begin(self, number: int, fault: PlannedFault) -> None:
+    def _begin(self, fault: PlannedFault) -> None:
         if self._healed:
             return
-        injected = Injected(fault, self._world.elapsed_ms)
-        self.injected.append(injected)
+        self.injected.append(injected := Injected(fault, self._world.elapsed_ms))
         self._log(f"! {fault}")
-        self._ends[number] = (injected, self._inject(injected))
-        self._world.at(Instant(self._world.instant + fault.span_ms), lambda: self._end(number))
+        next(course := self._inject(injected) or iter(()), None)
+        self._courses[injected] = course
+        self._later(injected, fault.span_ms, partial(self._end, injected))
 
-    def _end(self, number: int) -> None:
-        if number not in self._ends:
-            return
-        injected, end = self._ends.pop(number)
-        end()
+    def _later(self, injected: Injected, span_ms: int, action: Callable[[], object]) -> None:
+        """Do something after a while, unless the fault has ended by then."""
+
+        def act() -> None:
+            if injected in self._courses:
+                action()
+
+        self._world.after(span_ms, act)
+
+    def _end(self, injected: Injected) -> None:
+        next(self._courses.pop(injected), None)
+        for impairment in injected.impairments:
+            self._world.network.repair(impairment)
+            for arrive in impairment.held if isinstance(impairment, Clog | Throttle) else ():
+                self._world.after(1, arrive)
         if injected.impairments:
             self._world.relink(*self._world.processes)
         injected.ended_ms = self._world.elapsed_ms
         effect = "" if injected.took_effect else ", which did nothing"
         self._log(f"! the end of {injected.fault.kind}{effect}")
 
-    def _inject(self, injected: Injected) -> Callable[[], None]:
-        """Start a fault and return the function that ends it."""
-        kinds: dict[FaultKind, Callable[[Injected], Callable[[], None]]] = {
-            FaultKind.CUT: self._cut,
+    def _inject(self, injected: Injected) -> Iterator[None] | None:
+        kinds: dict[FaultKind, Callable[[Injected], Iterator[None] | None]] = {
             FaultKind.FLAP: self._flap,
             FaultKind.STAGED: self._cut_in_steps,
-            FaultKind.LOSS: self._disturb,
-            FaultKind.DUPLICATE: self._disturb,
-            FaultKind.REORDER: self._disturb,
-            FaultKind.CORRUPT: self._disturb,
-            FaultKind.DELAY: self._disturb,
-            FaultKind.RATE: self._throttle,
-            FaultKind.CLOG: self._clog,
             FaultKind.SWIZZLE: self._swizzle,
-            FaultKind.CRASH: self._crash_and_wipe,
+            FaultKind.CRASH: self._crash,
             FaultKind.RESTART: self._crash,
-            FaultKind.OLD_DISK: self._crash_and_roll_back,
+            FaultKind.OLD_DISK: self._crash,
             FaultKind.ZOMBIE: self._zombie,
             FaultKind.GATEWAY_CRASH: self._crash,
             FaultKind.DRAIN: self._drain,
@@ -207,251 +210,166 @@ class Nemesis:
             FaultKind.CLIENT_CUT: self._unplug,
             FaultKind.GARBAGE: self._send_garbage,
         }
-        return kinds[injected.fault.kind](injected)
+        return kinds.get(injected.fault.kind, self._impair)(injected)
 
     # Links.
 
-    def _impair(self, injected: Injected, impairment: Impairment) -> Callable[[], None]:
-        injected.impairments.append(impairment)
+    def _impair(self, injected: Injected) -> None:
+        amount = injected.fault.amount
+        impairments: dict[FaultKind, Impairment] = {
+            FaultKind.CUT: Cut(),
+            FaultKind.LOSS: Disturbed(Faults(loss=amount)),
+            FaultKind.DUPLICATE: Disturbed(Faults(duplication=amount)),
+            FaultKind.CORRUPT: Disturbed(Faults(corruption=amount)),
+            FaultKind.REORDER: Disturbed(Faults(delay=_REORDER_SHARE, delay_ms=int(amount))),
+            FaultKind.DELAY: Disturbed(Faults(delay=1.0, delay_ms=int(amount))),
+            FaultKind.RATE: Throttle(int(amount)),
+            FaultKind.CLOG: Clog(),
+        }
+        injected.impairments.append(impairment := impairments[injected.fault.kind])
         self._world.network.impair(impairment, self._pairs(injected.fault))
-        return lambda: self._world.network.repair(impairment)
 
     def _pairs(self, fault: PlannedFault) -> list[Pair]:
-        if fault.pairs:
-            return fault.pairs
-        world = self._world
-        return [
+        return fault.pairs or [
             pair
             for one in fault.where
-            for other in world.processes
-            if other not in world.seats(one)
+            for other in self._world.processes
+            if other not in self._world.seats(one)
             for pair in ((one, other), (other, one))
         ]
 
-    def _cut(self, injected: Injected) -> Callable[[], None]:
-        return self._impair(injected, Cut())
-
-    def _flap(self, injected: Injected) -> Callable[[], None]:
+    def _flap(self, injected: Injected) -> None:
         """Partition and heal repeatedly; `amount` is the period."""
-        half = Instant(max(1, int(injected.fault.amount) // 2))
-        cut = Cut()
-        injected.impairments.append(cut)
-        pairs = self._pairs(injected.fault)
-        over = False
+        half, pairs = max(1, int(injected.fault.amount) // 2), self._pairs(injected.fault)
+        injected.impairments.append(cut := Cut())
 
         def turn(*, on: bool) -> None:
-            if over:
-                return
             self._world.network.repair(cut)
-            if on:
-                self._world.network.impair(cut, pairs)
-            self._world.at(Instant(self._world.instant + half), lambda: turn(on=not on))
-
-        def end() -> None:
-            nonlocal over
-            over = True
-            self._world.network.repair(cut)
+            self._world.network.impair(cut, pairs if on else ())
+            self._later(injected, half, partial(turn, on=not on))
 
         turn(on=True)
-        return end
 
-    def _cut_in_steps(self, injected: Injected) -> Callable[[], None]:
+    def _cut_in_steps(self, injected: Injected) -> None:
         """Partition all pairs at once, then heal them one by one in the span's second half."""
         edges: dict[Pair, list[Pair]] = {}
         for pair in self._pairs(injected.fault):
             edges.setdefault((min(pair), max(pair)), []).append(pair)
-        order = self._world.random.sample(list(edges), len(edges))
-        half = injected.fault.span_ms // 2
-        for place, edge in enumerate(order):
-            cut = Cut()
-            injected.impairments.append(cut)
-            self._world.network.impair(cut, edges[edge])
-            at = Instant(self._world.instant + half + place * half // len(order))
-            self._world.at(at, partial(self._world.network.repair, cut))
+        half, network = injected.fault.span_ms // 2, self._world.network
+        for place, pairs in enumerate(self._world.random.sample([*edges.values()], len(edges))):
+            injected.impairments.append(cut := Cut())
+            network.impair(cut, pairs)
+            self._world.after(half + place * half // len(edges), partial(network.repair, cut))
 
-        def end() -> None:
-            for cut in injected.impairments:
-                self._world.network.repair(cut)
-
-        return end
-
-    def _disturb(self, injected: Injected) -> Callable[[], None]:
-        amount = injected.fault.amount
-        match injected.fault.kind:
-            case FaultKind.LOSS:
-                faults = Faults(loss=amount)
-            case FaultKind.DUPLICATE:
-                faults = Faults(duplication=amount)
-            case FaultKind.CORRUPT:
-                faults = Faults(corruption=amount)
-            case FaultKind.REORDER:
-                faults = Faults(delay=_REORDER_SHARE, delay_ms=int(amount))
-            case _:
-                faults = Faults(delay=1.0, delay_ms=int(amount))
-        return self._impair(injected, Disturbed(faults))
-
-    def _throttle(self, injected: Injected) -> Callable[[], None]:
-        throttle = Throttle(int(injected.fault.amount))
-        self._impair(injected, throttle)
-        return lambda: self._release(throttle)
-
-    def _clog(self, injected: Injected) -> Callable[[], None]:
-        clog = Clog()
-        self._impair(injected, clog)
-        return lambda: self._release(clog)
-
-    def _release(self, impairment: Clog | Throttle) -> None:
-        """Remove the impairment and deliver its queued frames in order."""
-        self._world.network.repair(impairment)
-        for arrive in impairment.held:
-            self._world.at(Instant(self._world.instant + 1), arrive)
-
-    def _swizzle(self, injected: Injected) -> Callable[[], None]:
+    def _swizzle(self, injected: Injected) -> Iterator[None]:
         """Clog links one by one, and release them in random order."""
-        clogs: list[Clog] = []
         pairs = self._pairs(injected.fault)
         step = max(1, injected.fault.span_ms // (2 * len(pairs) or 1))
         for place, pair in enumerate(pairs):
-            clog = Clog()
-            clogs.append(clog)
-            injected.impairments.append(clog)
-            at = Instant(self._world.instant + place * step)
-            self._world.at(at, partial(self._stall, injected, clog, pair))
-
-        def end() -> None:
-            order = self._world.random.sample(clogs, len(clogs))
-            for clog in order:
-                self._release(clog)
-
-        return end
-
-    def _stall(self, injected: Injected, clog: Clog, pair: Pair) -> None:
-        if injected in self.active:
-            self._world.network.impair(clog, [pair])
+            injected.impairments.append(clog := Clog())
+            self._later(injected, place * step, partial(self._world.network.impair, clog, [pair]))
+        yield
+        injected.impairments = self._world.random.sample(injected.impairments, len(pairs))
 
     # Processes.
 
-    def _crash(self, injected: Injected) -> Callable[[], None]:
-        """Kill the processes, and restart them with empty memory when the fault ends."""
-        killed = [name for name in injected.fault.where if self._kill(name)]
+    def _crash(self, injected: Injected) -> Iterator[None]:
+        """Kill the processes, and restart them with empty memory, and no file or an older one."""
+        fault = injected.fault
+        killed = [*filter(self._kill, fault.where)]
         injected.hits += len(killed)
-        return lambda: self._start(killed)
-
-    def _crash_and_wipe(self, injected: Injected) -> Callable[[], None]:
-        end = self._crash(injected)
-        for name in injected.fault.where:
-            self._world.disks.replace(name, File())
-        return end
+        if fault.kind is FaultKind.CRASH:
+            for name in fault.where:
+                self._world.disks.replace(name, File())
+        elif fault.kind is FaultKind.OLD_DISK:
+            for name in [*filter(is_worker, fault.where)][:1]:
+                self._world.disks.replace(name, self._old_files[fault.at_ms])
+        yield
+        self._start(killed)
 
     def _copy_file(self, fault: PlannedFault) -> None:
         for name in [*filter(is_worker, fault.where)][:1]:
             self._old_files[fault.at_ms] = self._world.disks.files.get(name, File()).copy()
 
-    def _crash_and_roll_back(self, injected: Injected) -> Callable[[], None]:
-        """Kill the processes, and give the first worker among them an older copy of its file."""
-        end = self._crash(injected)
-        for name in [*filter(is_worker, injected.fault.where)][:1]:
-            self._world.disks.replace(name, self._old_files[injected.fault.at_ms])
-        return end
-
     def _kill(self, name: NodeName) -> bool:
-        process = self._world.processes[name]
-        if not process.alive:
-            return False
-        self._world.kill(name, restart_after_ms=None)
-        return True
+        if was_alive := self._world.processes[name].alive:
+            self._world.kill(name, restart_after_ms=None)
+        return was_alive
 
-    def _start_late(self, injected: Injected) -> Callable[[], None]:
+    def _start_late(self, injected: Injected) -> Iterator[None]:
         """Start the workers when the fault ends. `Run` creates the world without them."""
         injected.hits += len(injected.fault.where)
-        return lambda: self._start(injected.fault.where)
+        yield
+        self._start(injected.fault.where)
 
-    def _move(self, injected: Injected) -> Callable[[], None]:
+    def _move(self, injected: Injected) -> Iterator[None]:
         """Kill a worker, and restart it on another worker's machine."""
         ((mover, other),) = injected.fault.pairs
-        if not self._kill(mover):
-            return lambda: None
-        injected.hits += 1
-        self._world.disks.replace(mover, File())
-        left = self._world.hosts.places[mover]
-
-        def end() -> None:
+        if self._kill(mover):
+            injected.hits += 1
+            self._world.disks.replace(mover, File())
+            left = self._world.hosts.places[mover]
+            yield
             self._world.start(mover, beside=other)
             self._world.clear_machine(left)
-
-        return end
-
-    def _stop(self, injected: Injected, name: NodeName) -> None:
-        if injected in self.active:
-            self._kill(name)
 
     def _start(self, names: list[NodeName]) -> None:
         for name in names:
             self._world.start(name)
 
-    def _roll(self, injected: Injected) -> Callable[[], None]:
+    def _roll(self, injected: Injected) -> Iterator[None]:
         """Restart the processes one at a time."""
         names = list({self._world.seats(name)[-1]: None for name in injected.fault.where})
         share = injected.fault.span_ms // len(names)
         down: list[NodeName] = []
 
         def turn(name: NodeName) -> None:
-            if injected in self.active and self._kill(name):
+            if self._kill(name):
                 injected.hits += 1
                 down.append(name)
-                span = max(1, share - _ROLLING_GAP_MS)
-                self._world.at(Instant(self._world.instant + span), lambda: self._start([name]))
+                self._world.after(max(1, share - _ROLLING_GAP_MS), partial(self._start, [name]))
 
         for place, name in enumerate(names):
-            at = Instant(self._world.instant + place * share)
-            self._world.at(at, partial(turn, name))
-        return lambda: self._start(down)
+            self._later(injected, place * share, partial(turn, name))
+        yield
+        self._start(down)
 
-    def _zombie(self, injected: Injected) -> Callable[[], None]:
-        name = injected.fault.where[0]
-        if not self._world.processes[name].alive:
-            return lambda: None
-        self._world.split_life(name)
-        injected.hits += 1
-        return lambda: self._world.end_zombie(name)
+    def _zombie(self, injected: Injected) -> Iterator[None]:
+        if self._world.processes[name := injected.fault.where[0]].alive:
+            self._world.split_life(name)
+            injected.hits += 1
+            yield
+            self._world.end_zombie(name)
 
-    def _drain(self, injected: Injected) -> Callable[[], None]:
+    def _drain(self, injected: Injected) -> Iterator[None]:
         """Drain a gateway, then stop and restart its process, as an operator would."""
         (name,) = injected.fault.where
-        process = self._world.processes[name]
-        if not process.alive:
-            return lambda: None
-        injected.hits += len(process.clients)
-        self._world.drain(name)
-        at = Instant(self._world.instant + min(_DRAIN_MS, injected.fault.span_ms // 2))
-        self._world.at(at, partial(self._stop, injected, name))
-
-        def end() -> None:
+        if (process := self._world.processes[name]).alive:
+            injected.hits += len(process.clients)
+            self._world.drain(name)
+            span_ms = min(_DRAIN_MS, injected.fault.span_ms // 2)
+            self._later(injected, span_ms, partial(self._kill, name))
+            yield
             # A drained gateway accepts no clients, so it must restart.
             self._kill(name)
-            self._start([name])
+            self._world.start(name)
 
-        return end
-
-    def _pause(self, injected: Injected) -> Callable[[], None]:
+    def _pause(self, injected: Injected) -> Iterator[None]:
         paused = []
         for name in injected.fault.where:
             process = self._world.processes[name]
             if process.alive and process.inbox is None:
                 self._world.pause(name)
                 paused.append(process)
-
-        def end() -> None:
-            for process in paused:
-                injected.hits += sum(len(seat.inbox or ()) for seat in process.ticker.seats)
-                if process.alive and process.inbox is not None:
-                    self._world.resume(process.name)
-
-        return end
+        yield
+        for process in paused:
+            injected.hits += sum(len(seat.inbox or ()) for seat in process.ticker.seats)
+            if process.alive and process.inbox is not None:
+                self._world.resume(process.name)
 
     # Clocks.
 
-    def _clock(self, injected: Injected) -> Callable[[], None]:
+    def _clock(self, injected: Injected) -> Iterator[None]:
         """Shift the wall clock by `amount` ms, or make it drift by `amount` ppm."""
         fault = injected.fault
         drifts = fault.kind is FaultKind.DRIFT
@@ -462,14 +380,11 @@ class Nemesis:
                 drift_ppm=int(fault.amount) if drifts else 0,
             )
             injected.hits += self._world.processes[name].alive
+        yield
+        for name in fault.where:
+            self._world.set_clock(name, ahead_ms=0)
 
-        def end() -> None:
-            for name in fault.where:
-                self._world.set_clock(name, ahead_ms=0)
-
-        return end
-
-    def _poison(self, injected: Injected) -> Callable[[], None]:
+    def _poison(self, injected: Injected) -> None:
         """Inject a delta stamped `amount` ms in the future; -1 means the maximum stamp.
 
         Paused receivers are skipped: the stamp could be valid by the time that they read it.
@@ -486,7 +401,6 @@ class Nemesis:
                     before = self._refused(receiver)
                     self._world.inject(sender, receiver, [message])
                     injected.hits += self._refused(receiver) - before
-        return lambda: None
 
     def _poisoned(
         self, sender: NodeName, receiver: NodeName, shard: ShardId, ahead_ms: int
@@ -535,14 +449,13 @@ class Nemesis:
             if not client.closed
         ]
 
-    def _storm(self, injected: Injected) -> Callable[[], None]:
+    def _storm(self, injected: Injected) -> None:
         """Break all client connections of the gateways at once."""
         for client in self._clients(injected.fault.where):
             injected.hits += 1
             self._world.drop(client)
-        return lambda: None
 
-    def _unplug(self, injected: Injected) -> Callable[[], None]:
+    def _unplug(self, injected: Injected) -> Iterator[None]:
         """Cut a share (`amount`) of the gateways' clients off from every gateway."""
         clients = self._clients(injected.fault.where)
         share = injected.fault.amount
@@ -552,21 +465,18 @@ class Nemesis:
         for client in chosen:
             client.reachable = False
             self._world.drop(client)
+        yield
+        for client in chosen:
+            client.reachable = True
 
-        def end() -> None:
-            for client in chosen:
-                client.reachable = True
-
-        return end
-
-    def _send_garbage(self, injected: Injected) -> Callable[[], None]:
+    def _send_garbage(self, injected: Injected) -> Iterator[None]:
         """Repeatedly connect a malicious client to the gateways and send bad frames."""
         world, where = self._world, injected.fault.where
         random = Random(injected.began_ms)
         attackers: list[Client] = []
 
         def connect() -> None:
-            if injected not in self.active or len(attackers) >= _ATTACKERS_MAX:
+            if len(attackers) >= _ATTACKERS_MAX:
                 return
             victims = [client.machine.session for client in self._clients(where)]
             victim = random.choice(victims) if victims else None
@@ -576,16 +486,13 @@ class Nemesis:
             frames = malicious_frames(
                 random, victim=victim, workers=nodes, shards=world.config.shards
             )
-            at = Instant(world.instant + _HELLO_MS)
-            world.at(at, partial(self._send_all, injected, client, frames))
-            world.at(Instant(world.instant + _ATTACK_INTERVAL_MS), connect)
+            world.after(_HELLO_MS, partial(self._send_all, injected, client, frames))
+            self._later(injected, _ATTACK_INTERVAL_MS, connect)
 
-        def end() -> None:
-            for client in attackers:
-                client.vanish()
-
-        world.at(world.instant, connect)
-        return end
+        self._later(injected, 0, connect)
+        yield
+        for client in attackers:
+            client.vanish()
 
     def _send_all(self, injected: Injected, client: Client, frames: list[str]) -> None:
         injected.hits += len(frames) if client.link is not None else 0

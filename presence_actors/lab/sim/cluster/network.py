@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import product
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 from crdt import KeyHasher, Origin, PackedRows, Rows, VersionVector
 from presence_actors.core.ids import NodeId, NodeName, name_of
@@ -121,6 +121,7 @@ class Throttle:
 
 
 Impairment = Cut | Clog | Disturbed | Throttle
+_Kind = TypeVar("_Kind", bound=Impairment)
 
 
 class Frame:
@@ -239,7 +240,7 @@ class Network:
 
     def is_cut(self, sender: NodeName, receiver: NodeName) -> bool:
         """Return whether all frames from the sender to the receiver are dropped."""
-        return any(isinstance(one, Cut) for one in self._impaired.get((sender, receiver), ()))
+        return self._first(Cut, sender, receiver) is not None
 
     def is_impaired(self, sender: NodeName, receiver: NodeName) -> bool:
         """Return whether any impairment or fault rate applies to the pair."""
@@ -255,37 +256,31 @@ class Network:
 
     # Delivery.
 
+    def _first(self, kind: type[_Kind], sender: NodeName, receiver: NodeName) -> _Kind | None:
+        for one in self._impaired.get((sender, receiver), ()) if self._impaired else ():
+            if isinstance(one, kind):
+                return one
+        return None
+
     def drops(self, sender: NodeName, receiver: NodeName) -> bool:
         """Return whether a partition drops a frame at this moment, and count the hit."""
-        if not self._impaired:
-            return False
-        for one in self._impaired.get((sender, receiver), ()):
-            if isinstance(one, Cut):
-                one.hits += 1
-                return True
-        return False
+        if cut := self._first(Cut, sender, receiver):
+            cut.hits += 1
+        return cut is not None
 
     def holds(self, sender: NodeName, receiver: NodeName, arrive: Callable[[], None]) -> bool:
         """Queue a delivery if the link is clogged, and return whether it was queued."""
-        if not self._impaired:
-            return False
-        for one in self._impaired.get((sender, receiver), ()):
-            if isinstance(one, Clog):
-                one.hits += 1
-                one.held.append(arrive)
-                return True
-        return False
+        if clog := self._first(Clog, sender, receiver):
+            clog.hits += 1
+            clog.held.append(arrive)
+        return clog is not None
 
     def queued(
         self, sender: NodeName, receiver: NodeName, arrive: Callable[[], None]
     ) -> Callable[[], None]:
         """Return `arrive`, queued if the link is throttled so that a release can run it early."""
-        if not self._impaired:
-            return arrive
-        for one in self._impaired.get((sender, receiver), ()):
-            if isinstance(one, Throttle):
-                return one.hold(arrive)
-        return arrive
+        throttle = self._first(Throttle, sender, receiver)
+        return throttle.hold(arrive) if throttle else arrive
 
     def arrivals(
         self, sender: NodeName, receiver: NodeName, now: Instant, frame: Frame
