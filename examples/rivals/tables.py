@@ -16,8 +16,8 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
 
 FAULTS = {
-    "cut": "Cut",
-    "cut-pinned": "Cut, devices pinned",
+    "cut": "Cut between zones",
+    "cut-pinned": "The same, devices pinned",
     "lost-machine": "Lost machine",
     "lost-zone": "Lost zone",
     "broken-link": "Broken link",
@@ -98,13 +98,15 @@ def tables(runs: list[Run]) -> list[str]:
 def picture(runs: list[Run]) -> Figure:
     """Return both tables as one coloured grid."""
     systems = PRODUCTS | DESIGNS | OURS
-    figure = Figure(figsize=(9.2, 4.3), dpi=130)
-    axes = figure.add_axes((0, 0, 1, 1), xlim=(-1.1, len(FAULTS) + 0.05), ylim=(10.1, -1.9))
+    figure = Figure(figsize=(9.6, 4.7), dpi=130)
+    axes = figure.add_axes((0, 0, 1, 1), xlim=(-1.1, len(FAULTS) + 0.05), ylim=(10.1, -2.9))
     axes.set_axis_off()
-    title = "During a fault: users wrongly reported as gone, and the wait for a true report"
-    axes.text(-1.05, -1.25, title, size=12, weight="bold")
+    title = "During a fault: wrong reports that a user is gone, and the mean wait for a true one"
+    axes.text(-1.05, -2.25, title, size=12, weight="bold")
+    setting = "200 users, and six machines in two zones, whose reports are summed."
+    axes.text(-1.05, -1.6, f"{setting} Ours is simulated, and the others are real.", size=9.5)
     for column, name in enumerate(FAULTS.values()):
-        axes.text(column + 0.5, -0.25, name, ha="center", weight="bold")
+        axes.text(column + 0.5, -0.2, name.replace(", ", ",\n"), ha="center", weight="bold")
     for row, (system, name) in enumerate(systems.items()):
         top = row + 0.3 * (system not in PRODUCTS) + 0.3 * (system in OURS)
         weight = "bold" if system in OURS else "normal"

@@ -2,10 +2,12 @@
 
 import ast
 import re
+from collections import Counter
 from functools import cache
 
 import pytest
 
+from examples.rivals import tables
 from presence_actors.lab.sim.partitions import TOPOLOGIES
 from presence_actors.lab.sim.plan_generator import SCENARIOS
 from tests.command_line import run_here
@@ -122,3 +124,12 @@ def _help_of(command: str) -> str:
     done = run_here(*command.split(), "--help", COLUMNS="200", NO_COLOR="1")
     assert done.returncode == 0, f"presence {command}: {done.stderr}"
     return done.stdout
+
+
+def test_the_published_tables_of_the_rivals_follow_from_the_published_runs() -> None:
+    runs = tables.read_runs(ROOT / "docs/rivals.csv")
+    pages = [*map(text_of, markdown_files())]
+    assert [one for one in tables.tables(runs) if not any(one in page for page in pages)] == []
+    cells = Counter((run["system"], run["fault"]) for run in runs)
+    assert set(cells.values()) == {3}
+    assert len(cells) == 8 * len(tables.FAULTS) + 2
