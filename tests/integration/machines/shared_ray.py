@@ -189,12 +189,10 @@ class SharedRay:
             "cd clone",
             *section("Prepare a folder"),
             *section("Put a proxy in front"),
-            '(umask 077; echo "whsec_$(openssl rand -base64 32)" >webhook.key)',
         )
         options = tomllib.loads((self.folder / "presence.toml").read_text()) | {
             "public_url": f"ws://{_LAPTOP}:8000",
             "webhook": f"http://{_LAPTOP}:{WEBHOOK_PORT}/",
-            "webhook_key_file": "webhook.key",
         }
         proxy, first, *_ = (self.folder / "haproxy.cfg").read_text().split("    server ")
         ports = [int(first.rpartition(":")[2])]
