@@ -50,7 +50,8 @@ class Exposure:
         environment = {key: value for key, value in os.environ.items() if "RAY_AUTH" not in key}
         return subprocess.run(
             [sys.executable, "-c", program],
-            env={**environment, "HOME": str(home)},
+            # From Ray 2.61 on, a client without a token would otherwise not even ask.
+            env={**environment, "HOME": str(home), "RAY_AUTH_MODE": "disabled"},
             capture_output=True,
             text=True,
             timeout=_WAIT_S,
