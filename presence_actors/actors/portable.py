@@ -50,7 +50,8 @@ def repr_of_actors() -> Callable[[Any], str]:
     """
 
     def caption_of(self: Any) -> str:  # noqa: ANN401
-        return str(self.caption)
+        # Ray also calls this to report why a constructor has failed.
+        return str(getattr(self, "caption", type(self).__name__))
 
     return caption_of
 

@@ -171,7 +171,9 @@ def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
     module = broken.actors / "seats" / "gateway.py"
     source = module.read_text()
     module.write_text(f"{source}import not_installed\n")
-    assert "fails on 127.0.0.1: ModuleNotFoundError" in broken.run("restart", "--rolling").stderr
+    refusal = broken.run("restart", "--rolling").stderr
+    assert "no node can start on machine 127.0.0.1: " in refusal
+    assert "fails: ModuleNotFoundError" in refusal
     assert cluster.change() is None
 
     module.write_text(source)

@@ -17,6 +17,7 @@ from presence_actors.actors.directory import (
     cluster_changed,
 )
 from presence_actors.actors.node import NodeActor
+from presence_actors.actors.portable import repr_of_actors
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.supervisor import SupervisorActor
@@ -110,3 +111,13 @@ def test_what_other_releases_name_stays_in_place() -> None:
         own = {name for name in vars(kind) if not name.startswith("__")}
         assert own == {*SHARED_METHODS[kind].split()}
         assert "<locals>" in kind.__repr__.__qualname__
+
+
+def test_an_actor_whose_constructor_has_failed_can_still_be_named() -> None:
+    class Unbuilt:
+        __repr__ = repr_of_actors()
+
+    actor = Unbuilt()
+    assert repr(actor) == "Unbuilt"
+    actor.caption = "presence: a node"
+    assert repr(actor) == "presence: a node"
