@@ -271,6 +271,9 @@ def test_the_entries_of_a_node_that_is_lost_for_good_end_after_its_removal() -> 
     watcher = office.watchers[0]
     assert sorted(leaves(watcher)) == [(user, "gateway_lost") for user in lost]
     assert [statuses(watcher, user)[-1] for user in lost] == ["offline"] * 2
+    # They were given up in the silence, so their chance to return begins only with the removal.
+    assert watcher.machine.view(ROOM).quality == "partial"
+    world.run(KNOBS.unreachable_ms_max)
     assert watcher.machine.view(ROOM).quality == "complete"
 
 

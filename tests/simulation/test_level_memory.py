@@ -15,7 +15,7 @@ import pytest
 
 from crdt import key_hash
 from presence_actors.core.gateway.access.quotas import WatchedUsers
-from presence_actors.core.shared import lease, rate_limits
+from presence_actors.core.shared import lease, rate_limits, recent
 from presence_actors.core.shared.transition_ring import TransitionRing
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
 from presence_actors.lab.sim.cluster import world as world_module
@@ -98,6 +98,7 @@ def test_memory_is_level_after_two_horizons(users: str, monkeypatch) -> None:
     monkeypatch.setattr(key_hash, "_CACHE_SIZE_MAX", 1)
     monkeypatch.setattr(lease, "_STALE_ITEMS", 0)
     monkeypatch.setattr(rate_limits, "_SWEEP_FROM", 2)
+    monkeypatch.setattr(recent, "RECENT_PER_TENANT_MAX", 4)
     monkeypatch.setattr(world_module, "Identity", partial(Identity, ephemeral=users == "ephemeral"))
     if users == "expiring":
         monkeypatch.setitem(WatchedUsers.__init__.__kwdefaults__, "day_ms", KNOBS.horizon_ms)
