@@ -39,7 +39,7 @@ class Starvation:
         began, totals = samples[0][0], dict.fromkeys(waits, 0.0)
         for (earlier, before), (later, after) in pairwise(samples):
             for key in totals.keys() & before.keys() & after.keys():
-                # Linux can book a whole sleep as one wait, even on an idle host.
+                # A count can jump by more than the time that has passed, probably by a sleep.
                 totals[key] += min(after[key] - before[key], later - earlier)
         for key, waited in totals.items():
             if waited > max(_WINDOW_SECONDS, now - began) / 2:
