@@ -1,10 +1,12 @@
 """The real programs accept the files in deploy/, and `ray-node` refuses a machine that is unfit."""
 
+import contextlib
 import os
 import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -81,23 +83,43 @@ exec sleep 100
 """
 
 
-def test_ray_node_replaces_a_ray_that_hangs_after_its_raylet_has_ended(tmp_path: Path) -> None:
+#: A process of it goes on for two seconds after it has ended.
+RAY_WITH_AN_ACTOR = """#!/bin/bash
+(touch ~/actor; while kill -0 $$ 2>/dev/null; do sleep 0.1; done; sleep 2; rm ~/actor) &
+exec sleep 100
+"""
+
+
+@contextlib.contextmanager
+def ray_node_with(script: str, home: Path) -> Iterator[None]:
+    """Run `ray-node` with this script as Ray, and stop it afterwards."""
     require_programs("pgrep", "flock")
-    shutil.copytree(DEPLOY, tmp_path / "deploy")
-    (tmp_path / "raylet").symlink_to(shutil.which("sleep"))
-    ray = tmp_path / ".venv/bin/ray"
+    shutil.copytree(DEPLOY, home / "deploy")
+    (home / "raylet").symlink_to(shutil.which("sleep"))
+    ray = home / ".venv/bin/ray"
     ray.parent.mkdir(parents=True)
     ray.touch(0o700)
-    ray.write_text(HANGING_RAY)
+    ray.write_text(script)
     with subprocess.Popen(
-        [tmp_path / "deploy/ray-node", "worker", "127.0.0.1"],
-        env={"HOME": str(tmp_path), "PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": "any"},
+        [home / "deploy/ray-node", "worker", "127.0.0.1"],
+        env={"HOME": str(home), "PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": "any"},
     ) as node:
         try:
-            until((tmp_path / "second").exists, within_s=15, what="Ray is started again")
+            yield
         finally:
             node.terminate()
     assert node.returncode == 0
+
+
+def test_ray_node_replaces_a_ray_that_hangs_after_its_raylet_has_ended(tmp_path: Path) -> None:
+    with ray_node_with(HANGING_RAY, tmp_path):
+        until((tmp_path / "second").exists, within_s=15, what="Ray is started again")
+
+
+def test_ray_node_ends_only_after_the_actors_that_hold_the_record_files(tmp_path: Path) -> None:
+    with ray_node_with(RAY_WITH_AN_ACTOR, tmp_path):
+        until((tmp_path / "actor").exists, within_s=15, what="the actor runs")
+    assert not (tmp_path / "actor").exists()
 
 
 #: Stands for Python and for pip, whose index delivers a package with other content.
