@@ -616,8 +616,9 @@ class ReplicaMachine:
 
     def _lag_ms_for(self, gateway: NodeId) -> int:
         """Return `lag_ms` without a gateway itself, which counts its own link's lag already."""
-        others = (age_ms for age_ms, other in self._lags if other != gateway)
-        return next(others, 0) if self._lags else self.lag_ms
+        if not self._lags:
+            return self.lag_ms
+        return next((age_ms for age_ms, other in self._lags if other != gateway), 0)
 
     def _occupants(self, question: RoomQuestion) -> RoomSlice:
         """Return a slice of the entries in rooms."""

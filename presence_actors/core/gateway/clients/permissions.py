@@ -325,7 +325,7 @@ class ForgottenUsers:
     def screen(self, changed: Changed) -> Changed:
         """Take the markers among a replica's changes, and return them without the erased rows."""
         markers = self._markers
-        for namespace in markers.add_all(changed.durable):
+        for namespace in markers.add_all(changed.durable) if changed.durable else ():
             self._wants_sweep = True
             self.timer.wake()
             self._gateway.registry.history.ring.note_marker()

@@ -21,15 +21,13 @@ class LogReader:
     def __init__(self, source: LWWMap, *, step: int, kinds: tuple[str, ...] = ("",)) -> None:
         self._source, self._step, self._kinds = source, step, kinds
         self._reached = self._last = 0
-
-    @property
-    def is_done(self) -> bool:
-        """Whether `take` has nothing more."""
-        return self._reached >= self._last
+        #: Whether `take` has nothing more. A replica asks at every message and tick.
+        self.is_done = True
 
     def begin(self) -> None:
         """Start a pass, in place of any earlier one."""
         self._reached, self._last = 0, self._source.log_position
+        self.is_done = not self._last
 
     def take(self) -> Iterable[Row]:
         """Return the next rows."""
@@ -39,6 +37,7 @@ class LogReader:
         numbers, self._reached, _ = columns.missing_rows(
             _NOTHING, after=self._reached, limit=self._step
         )
+        self.is_done = self._reached >= self._last
         if (ids := columns.entries.table.ids) is not None and len(numbers):
             # Building a row costs far more than a look at its key.
             keys = ids.take(numbers).tolist()
