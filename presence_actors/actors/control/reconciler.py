@@ -328,7 +328,9 @@ class Reconciler:
         is_halted = (is_failing and now - since >= START_ERROR_MS) or (
             now - max(self._steps.values(), default=now) >= STALL_MS
         )
-        started = [actor.name for actor in step.actors] if isinstance(step, Start) else []
+        # A new supervisor also starts the actors of lost machines. The status must not excuse them.
+        missing = step.actors if isinstance(step, Start) else ()
+        started = [actor.name for actor in missing if not self._is_lost(actor)]
         ailing = {one.actor.name for one in running if one.ailment is not None}
         return Change(
             step=text,
@@ -338,6 +340,10 @@ class Reconciler:
             leaving=tuple(one.actor.name for one in running if one.is_draining or one.is_resting),
             is_halted=is_halted,
         )
+
+    def _is_lost(self, actor: Actor) -> bool:
+        machine = self._supervision.directory.machine_of(actor.seats[-1])
+        return machine is not None and machine not in self._live
 
     def _resting(self, step: Step, running: list[Running]) -> tuple[NodeName, ...]:
         """Return the workers that are about to restart, or have yet to sync after a restart."""

@@ -69,9 +69,11 @@ class Stage:
         assert isinstance(self.round(), Rest)
         old.released = (0,)
         assert isinstance(self.round(), Stop)
+        self.supervision.note_ended(["a/g0/1", "a/w0/1"])
         self.supervision.remove("node-0")
         del self.nodes["node-0"]
         assert isinstance(self.round(), Start)
+        assert self.directory.change.starting == ("node-0",)
         self.supervision.add("node-0")
         self.nodes["node-0"] = Node(generation, old.host)
         return self.nodes["node-0"]
@@ -123,6 +125,15 @@ def test_a_worker_rests_until_its_successor_has_synced_even_if_the_supervisor_re
     successor.syncing = ()
     assert stage.round().actor.name == "node-1"
     assert stage.directory.layout.resting == ()
+
+
+def test_a_node_that_was_lost_with_the_supervisor_is_not_down_on_purpose() -> None:
+    stage = Stage()
+    del stage.nodes["node-1"]
+    stage.order("old", is_ordered=False)
+    stage.reconciler.note_machines({"x": Machine("x")})
+    assert [actor.name for actor in stage.round().actors] == ["node-1"]
+    assert stage.directory.change.starting == ()
 
 
 def test_sessions_are_waited_for_however_long_and_a_stalled_handover_halts() -> None:
