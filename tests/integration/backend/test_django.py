@@ -79,7 +79,7 @@ def test_colleagues_see_each_other_and_the_model_keeps_the_newest_status(reader)
         until(lambda: stored() == {1: "online", 2: "online"}, within_s=10, what="both are online")
         permit = ask("permit", Cookie=ben)
         assert client.watch(["1"], permit=permit).statuses["1"].status == "online"
-        with pytest.raises(UsageError, match="allows"):
+        with pytest.raises(UsageError, match="2 may not watch user:3"):
             client.watch(["3"], permit=permit)
         assert ask("out", Cookie=ann) == "out"
         until(lambda: stored() == {1: "offline", 2: "online"}, within_s=10, what="ann is out")
