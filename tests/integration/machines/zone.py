@@ -21,6 +21,9 @@ from tests.integration.polling import until
 from tests.project_files import ROOT
 
 WEBHOOK_PORT = 8080
+_LIST_MACHINES = """timeout 20 python -c 'import ray
+ray.init("auto")
+print(*(one["NodeManagerAddress"] for one in ray.nodes() if one["Alive"]))'"""
 
 
 class Zone:
@@ -122,7 +125,11 @@ class Zone:
             places = zip(self.servers, self.gateways().values(), strict=True)
             if any(home.is_on and found != [home.name] for home, found in places):
                 return False
-            return self.status()[0]
+            # After a cut, a machine that Ray has given up serves for a moment before Ray ends it.
+            alive = self.on_head(_LIST_MACHINES, check=False).stdout.split()
+            return (
+                all(one.address in alive for one in self.servers if one.is_on) and self.status()[0]
+            )
 
         until(is_whole, within_s=within_s, what="each node at home, and no trouble")
 
