@@ -31,7 +31,7 @@ SLOW := (slow or node or browser) and not long
 # What test-virtual, test-sockets and test-ray select. The long run passes TIER=long.
 TIER := $(SLOW)
 # Tests here wait for real processes, so they must not run at the low priority of test-virtual.
-REAL_CLOCK := tests/integration tests/released
+REAL_CLOCK := tests/integration
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.

@@ -37,7 +37,7 @@ spec:
           seccompProfile: {type: RuntimeDefault}
         containers:
           - name: ray
-            image: &image presence:0.5.0
+            image: &image presence:0.6.0.dev0
             securityContext: &unprivileged
               allowPrivilegeEscalation: false
               capabilities: {drop: [ALL]}
@@ -153,7 +153,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: presence:0.5.0
+          image: presence:0.6.0.dev0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [bash, -ec]
           args:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     )
 
 #: The builds of both wheels read this line.
-__version__ = "0.5.0"
+__version__ = "0.6.0.dev0"
 
 __all__ = [
     "ConfigError",

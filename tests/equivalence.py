@@ -6,7 +6,6 @@ module but the released ones, so code may move.
 
 import argparse
 import hashlib
-import inspect
 import json
 import os
 import re
@@ -27,24 +26,10 @@ from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import new_run
 from presence_actors.wire.peer import encode_frame
-from tests.released.surface import commands, python_objects
+from tests.reference_sources import commands
 
 #: Seeds take these scenarios in turn.
 SCENARIOS = ("swarm", "permissions", "changes", "promise", *["swarm"] * 5, "permissions")
-
-
-def parameters(function):
-    """Return a signature without its annotations, which may name modules."""
-    try:
-        found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
-        return ""
-    bare = inspect.Signature([one.replace(annotation=one.empty) for one in found])
-    return re.sub(r"<[^=]* at 0x\w+>", "...", str(bare))
-
-
-def names():
-    return (name + parameters(value) for name, value in python_objects())
 
 
 def presence(*words):
@@ -103,7 +88,6 @@ def encoded(value):
 
 def main():
     parts = {
-        "names": names,
         "help": lambda: (presence(*words, "--help") for words, _ in commands()),
         "openapi": lambda: [json.dumps(document(), indent=1)],
         "metrics": lambda: map(repr, METRICS.items()),
