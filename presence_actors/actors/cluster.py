@@ -699,11 +699,9 @@ class Cluster:
         restarts = {running.generation, *(one.generation for one in described)} != {
             wanted.generation
         }
-        inspections = self.inspect().values()
-        change_rules.require_zones_follow_layouts(inspections, directory)
         if restarts:
             preconditions.require_valid(wanted, self._folder)
-            change_rules.require_no_split(running, wanted, inspections, directory)
+            change_rules.require_no_split(running, wanted, self.inspect().values(), directory)
         if restarts and not refuse_old_tokens:
             change_rules.require_same_tokens(in_use, wanted)
         if restarts or bool(config.nodes) != bool(running.config.nodes):

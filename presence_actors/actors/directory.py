@@ -19,7 +19,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
-from presence_actors.core.shared.doubt_lease import LeaseReport, Testimony
+from presence_actors.core.shared.doubt_lease import Testimony
 from presence_actors.core.shared.placement import Progress
 from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
 from presence_actors.errors import UsageError
@@ -346,8 +346,8 @@ class Description(Portable, frozen=True):
     generation: str = ""
     #: The machine that its actor was created for; empty if Ray had only one.
     home: str = ""
-    #: Whether it follows `Layout.table`. Release 0.1.0 does not.
-    reads_tables: bool = False
+    #: A supervisor of 0.5.0 evens out the shards only if every process says this.
+    reads_tables: bool = True
     #: The id of its Ray node, and the value of `config.rack_label` there.
     ray_node: str = ""
     rack: str = ""
@@ -358,10 +358,9 @@ class Description(Portable, frozen=True):
 
 
 class LeaseAnswer(Portable, frozen=True):
-    """A worker's word on whom it hears, or a gateway's answer to a supervisor of release 0.2.0."""
+    """A worker's word on whom it hears."""
 
     machine: str
-    report: LeaseReport | None = None
     testimony: Testimony | None = None
 
 

@@ -13,9 +13,9 @@ chooses the way, since only it knows what arrives:
 The two directions are independent, so a peer has a state for each: `_Inbound` and `_Outbound`.
 `Detours._inbound` and `_outbound` derive them from the times in `_Peer`.
 
-No frame travels twice, a dead peer costs the others only the questions, and an earlier release,
-which never asks, is sent all directly. All ages are round trips (`core.shared.clocks`), so a detour
-makes nothing look younger than it is. Frames can overtake each other as the way changes.
+No frame travels twice, and a dead peer costs the others only the questions. All ages are round
+trips (`core.shared.clocks`), so a detour makes nothing look younger than it is. Frames can overtake
+each other as the way changes.
 """
 
 from __future__ import annotations

@@ -49,7 +49,6 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = [
-    "Acted",
     "Answer",
     "CloseClient",
     "CloseConnection",
@@ -302,6 +301,3 @@ GatewayEffect = (
     | CommandResult
     | LimitReached
 )
-
-#: An earlier name, which is released.
-Acted = CommandResult

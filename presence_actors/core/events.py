@@ -66,7 +66,6 @@ __all__ = [
     "GatewayEvent",
     "GuestConnected",
     "HeartbeatsReceived",
-    "LeaseRenewed",
     "LogoutReported",
     "MessagesReceived",
     "NoticeAnswered",
@@ -108,17 +107,10 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     layout: Layout | None = None
     #: The layouts of the other zones, filled in like `zones`.
     layouts: dict[ZoneId, Layout] = {}
-    #: Without a roster, a gateway counts as dead once it has a successor.
+    #: Without a roster, no gateway is known to have ended.
     roster: Roster | None = None
     #: The rosters of the other zones, filled in like `zones`.
     rosters: dict[ZoneId, Roster | None] = {}
-
-
-class LeaseRenewed(msgspec.Struct, frozen=True, tag=True):
-    """Has no effect, since only workers renew a lease. Drivers of release 0.2.0 may send it."""
-
-    gateway: NodeId
-    at: Instant
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):
@@ -410,7 +402,6 @@ GatewayEvent = (
     | DrainRequested
     | DrainCancelled
     | ShedRequested
-    | LeaseRenewed
     | ClientTurnedAway
     | RefusalSent
     | MessagesReceived

@@ -70,7 +70,8 @@ def tagged(random_64: int) -> int:
     """Return the bits for the id of an incarnation of this release.
 
     Vectors and files name every replica that has served a shard, long after it has ended. By the
-    tag they also tell whether it has kept the progress of triggers, which 0.4.0 does not.
+    tag they also tell whether it has kept the progress of triggers, which files of 0.4.0 lack. A
+    worker of 0.5.0 would restart the count of every trigger at an id without the tag.
 
     >>> keeps_progress(mint_node_id(NodeName("a/w0"), start_wall_ms=1, random_64=tagged(2)))
     True

@@ -60,7 +60,6 @@ __all__ = [
     "GossipPromise",
     "Handover",
     "HandoverAck",
-    "HolderReport",
     "Layout",
     "Lease",
     "Loan",
@@ -170,8 +169,6 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_at: WallMs = WallMs(0)
     #: The newest comes last.
     leases: tuple[Lease, ...] = ()
-    #: From a supervisor of release 0.2.0: the gateways that have lapsed, and have no successor.
-    vacant: tuple[NodeName, ...] = ()
 
     def started(self, gateway: NodeId, machine: str) -> Roster:
         """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
@@ -236,8 +233,8 @@ class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
     gateway: NodeId
     #: None while the gateway sends beats; otherwise the wall time of its last message.
     silent_since: _Wall | None
-    #: Grows with the gateway's beats. None from an earlier release.
-    beat: _Number | None = None
+    #: Grows with the gateway's beats.
+    beat: _Number
 
 
 class Memory(enum.IntEnum):
@@ -334,7 +331,7 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     timing: Timing | None = None
     #: {gateway: `Beat.lapsed` of its reported beat}, unless that is empty.
     lapses: dict[NodeId, tuple[NodeId, ...]] = {}
-    #: The sender's verdict, and how far back it reaches. None from release 0.3.0 or earlier.
+    #: The sender's verdict, and how far back it reaches.
     memory: tuple[Memory, _Number] | None = None
 
 
@@ -375,7 +372,7 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     completes: bool = False
     #: Without a number: whether the sender could not read all its files.
     is_partial: bool = False
-    #: Without a number: the shards in the files that it has read. Earlier releases name none.
+    #: Without a number: the shards in the files that it has read.
     files: list[FileEnd] = []
 
 
@@ -409,8 +406,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     lapsed: tuple[NodeId, ...] = ()
     #: Like `awaits_ms`, for the clients that found this gateway starved or lapsed.
     closed_ms: _Number = 0
-    #: How long the gateway has run. None from release 0.3.0 or earlier.
-    runs_ms: _Number | None = None
+    #: How long the gateway has run.
+    runs_ms: _Number = 0
     #: How long ago the zone started, if that was recently and it has had clients before.
     restarted_ms: _Number | None = None
     #: The shards without a synced replica here. Their users' new sessions are written to no room.
@@ -448,7 +445,7 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_unsteady: bool = False
     refusals: dict[NodeId, Refusal] = {}
     #: How long the worker has run. The start in its id is only as right as its clock was then.
-    runs_ms: _Number | None = None
+    runs_ms: _Number = 0
     #: The worker's machine, for a gateway whose lease is ending: its roster may lack this worker.
     machine: str | None = None
 
@@ -503,7 +500,7 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
 
 class TriggerOrder(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a replica to set or cancel a trigger. A replica of release 0.3.0 does not answer."""
+    """Asks a replica to set or cancel a trigger."""
 
     request: RequestId
     key: Key
@@ -520,7 +517,7 @@ class TriggerAnswer(msgspec.Struct, frozen=True, array_like=True):
     request: RequestId
     code: ErrorCode | None = None
     message: str = ""
-    #: Whether the order has ended an armed trigger. A replica of release 0.4.0 does not say.
+    #: Whether the order has ended an armed trigger. None with a refusal.
     ended: bool | None = None
 
 
@@ -567,9 +564,9 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     given_up: tuple[NodeId, ...] = ()
     #: When one of `hiding` was last found dead. Sessions that had moved there unseen may return.
     lost_at: _Wall = WallMs(0)
-    #: The gateways that have lapsed, in all zones. An earlier release names none.
+    #: The gateways that have lapsed, in all zones.
     lapsed: tuple[NodeId, ...] = ()
-    #: None from release 0.3.0 or earlier.
+    #: The replica's verdict. Every `Reach` that it sends has one.
     memory: Memory | None = None
 
     def silences(self) -> list[tuple[str, WallMs]]:
@@ -610,7 +607,7 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     full_resync: list[Topic] = []
     more: bool = False
     erasures: list[ErasureReport] = []
-    #: `Attach.number` in the first changes of an attachment. Always 0 from an earlier release.
+    #: `Attach.number` in the first changes of an attachment.
     opens: _Number = 0
     #: If set, the intents stamped before this time have reached all holders and a disk. Sent with
     #: the intents of a first attachment, and in answer to `wants_vectors`.
@@ -649,11 +646,11 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     sender: str | None = None
     #: The sender's whole JSON message, if it has data outside `payload`.
     whole: bytes = b""
-    #: Whether listeners may be told `sender`. A release that ignores invisibility never sets it.
+    #: Whether listeners may be told `sender`.
     is_named: bool = False
     #: The sending device, as in `MessageFrame`. Set only if `is_named`.
     ref: str | None = None
-    #: As in `EntryValue`. A replica of an earlier release drops this field, which hides her.
+    #: As in `EntryValue`.
     stays_visible: bool = False
 
 
@@ -683,6 +680,3 @@ PeerMessage = (
     | Broadcasts
     | ZoneReport
 )
-
-#: An earlier name, which is released.
-HolderReport = GatewayReport

@@ -5,8 +5,8 @@ and asks one replica of each for one slice after the other (`core.replica.scanni
 topics are in the order of their hashes, which all replicas share. A walk can so continue at any
 replica and any gateway, and meets each user or room that stays exactly once.
 
-The questions are inquiries, which change no machine. A worker of an earlier release may answer
-none, so the walk asks the shard's next replica, and finally reports the shard as missing.
+The questions are inquiries, which change no machine. If a worker does not answer, the walk asks the
+shard's next replica, and finally reports the shard as missing.
 """
 
 from __future__ import annotations
@@ -61,7 +61,6 @@ class SliceQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
     shard: ShardId
     after: UserId | None = None
     start: _Hash = 0
-    #: Saves work. A worker of 0.4.0 skips this field, so the walk applies it again.
     search: str = ""
 
 
@@ -275,8 +274,7 @@ class Walk(ShardWalk[SliceQuestion, Slice]):
         if self._limit is None:
             self._counts.update(one.status for one in answer.users)
         else:
-            found = [one for one in answer.users if matches(one.user, self._question.search)]
-            self._users += found[: self._limit - len(self._users)]
+            self._users += answer.users[: self._limit - len(self._users)]
 
     @property
     def _is_full(self) -> bool:

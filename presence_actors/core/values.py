@@ -47,7 +47,6 @@ __all__ = [
     "LeaveReason",
     "Meta",
     "NotifiedValue",
-    "OverdueValue",
     "TimedActivity",
     "as_overdue",
     "decode_end",
@@ -114,19 +113,15 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ephemeral: bool = False
     #: When the session lost its connection, if it is kept past its grace period; otherwise 0.
     lost_at: Annotated[WallMs, msgspec.Meta(ge=0, le=WALL_MS_MAX)] = WallMs(0)
-    #: Only in rooms. Earlier releases skip it.
+    #: Only in rooms.
     profile: Meta | None = None
-    #: Only in the user's topic: the last post of an HTTP session so far. Earlier releases skip it.
+    #: Only in the user's topic: the last post of an HTTP session so far.
     posted: WallMs | None = None
-    #: Only with a profile, as in `Entry`. Earlier releases skip it.
+    #: Only with a profile, as in `Entry`.
     profile_at: WallMs = WallMs(0)
     #: Only in rooms: whether the entry shows even if its user is invisible. The status byte still
-    #: has her intent, so a reader that skips this field hides the entry, as earlier releases do.
+    #: has her intent, so a reader that skips this field hides the entry.
     stays_visible: bool = False
-
-
-#: An earlier name, which is released.
-OverdueValue = EntryValue
 
 
 class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -168,7 +163,7 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: Only in a block: the `offline` activities when it began. Encoded only if set.
     activities: tuple[TimedActivity, ...] = ()
     #: Only in a block that was made without the user's records: when it began. Readers add the
-    #: activities of that time (`rules.completed`). Encoded only if set; earlier releases skip it.
+    #: activities of that time (`rules.completed`). Encoded only if set.
     incomplete_at: WallMs | None = None
 
 
@@ -184,7 +179,7 @@ class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     instead: Goodbye | None = None
     #: Whether a client repeated the intent in its hello, for a cluster that had lost it.
     restated: bool = False
-    #: When the text or the emoji was last amended. Encoded only if set; earlier releases skip it.
+    #: When the text or the emoji was last amended. Encoded only if set.
     amended: WallMs | None = None
 
 

@@ -9,9 +9,9 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, ShardId, UserId, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import GatewayReport
 
 __all__ = [
+    "AttachedView",
     "AttachmentView",
     "DeadNotice",
     "GatewayView",
@@ -94,6 +94,14 @@ class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
     triggers: TriggersView = TriggersView()
 
 
+class AttachedView(msgspec.Struct, frozen=True, array_like=True):
+    """A gateway that is attached to a replica."""
+
+    gateway: NodeId
+    #: None while the gateway sends beats; otherwise the wall time of its last message.
+    silent_since: WallMs | None
+
+
 class ReplicaView(msgspec.Struct, frozen=True):
     """One replica."""
 
@@ -106,7 +114,7 @@ class ReplicaView(msgspec.Struct, frozen=True):
     origins: int
     durable: int
     topics_watched: int
-    gateways: list[GatewayReport]
+    gateways: list[AttachedView]
     peers: list[PeerLag]
     #: Of the live entries; empty if it was not asked for.
     digest: str
@@ -180,15 +188,15 @@ class GatewayView(msgspec.Struct, frozen=True):
     broadcasts: dict[str, int] = {}
     #: Until when the clients from before a restart of the cluster may return; None afterwards.
     awaits_clients_until: WallMs | None = None
-    #: Why it is not `ready`; None also from an earlier release.
+    #: Why it is not `ready`.
     unready: Unready | None = None
     #: The shards without a synced replica here, except those that wait for their records.
     shards_missing: int = 0
     #: Those of `sessions` that are past their time, while a silence or an overload keeps them. A
     #: drain awaits all others, since the replicas would begin the wait for their clients again.
     kept: int = 0
-    #: The share of the shards for whose users no `offline` is certain; None from 0.4.0.
-    uncertain_share: float | None = None
+    #: The share of the shards for whose users no `offline` is certain.
+    uncertain_share: float = 0.0
 
     @property
     def is_whole(self) -> bool:

@@ -389,7 +389,7 @@ class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True, omit_defaults=Tr
 
     #: Unless 0, the client may return, like a page that reloads. Its rooms wait for so long.
     linger_ms: int = 0
-    #: A shorter wait of the rooms. Gateways of 0.2.0 end the whole session after `linger_ms`.
+    #: A shorter wait of the rooms.
     rooms_ms: int | None = None
 
 
@@ -500,7 +500,7 @@ class Err(msgspec.Struct, frozen=True, tag="err", kw_only=True, omit_defaults=Tr
     message: str
     id: int | str | None = None
     retry_after_ms: int | None = None
-    #: Has another name in frames: released clients take any frame with a `topic` for room data.
+    #: Has another name in frames: clients take any frame with a `topic` for room data.
     topic: str | None = msgspec.field(default=None, name="target")
     action: Action | None = None
 

@@ -1,7 +1,4 @@
-"""Names and reads the headers that date a command.
-
-They are no parameters, because a gateway of an earlier release refuses those that it does not know.
-"""
+"""Names and reads the headers that date a command."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -26,15 +26,13 @@ from presence_actors.core.attempts import Latest, LatestQuestion
 from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
-from presence_actors.core.messages import Detour, Loan, PeerMessage, Segment
+from presence_actors.core.messages import Detour, PeerMessage, Segment
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = [
-    "INQUIRIES_SINCE",
     "INTRODUCED",
-    "LAYOUTS_SINCE",
     "REFUSALS_SUBJECT",
     "ROOMS_SUBJECT",
     "SLICE_SUBJECT",
@@ -64,12 +62,9 @@ __all__ = [
 #: meaning of a field, a row's status byte or a row's value changes.
 VERSION: Final = 15
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
-VERSIONS: Final = range(11, VERSION + 1)
-#: The first version that reads inquiries, and the first that follows other zones' layouts.
-INQUIRIES_SINCE: Final = 12
-LAYOUTS_SINCE: Final = 12
+VERSIONS: Final = range(15, VERSION + 1)
 #: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
-INTRODUCED: Final[dict[type, int]] = {Loan: 14, Detour: 15}
+INTRODUCED: Final[dict[type, int]] = {}
 
 
 def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:
@@ -250,7 +245,6 @@ def decode_latest(answer: bytes | None) -> Latest | None:
 
 #: A release that does not know a subject says so at once, so a new one needs no new version.
 SLICE_SUBJECT: Final = "online"
-#: A subject of its own, since an earlier worker would skip a new field and answer with users.
 ROOMS_SUBJECT: Final = "rooms"
 TRIGGERS_SUBJECT: Final = "triggers"
 

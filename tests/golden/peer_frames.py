@@ -116,8 +116,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             seen=(SEEN, SEEN),
             ready=True,
             holders=[
-                GatewayReport(GATEWAY, None),
-                GatewayReport(NodeId("a/g1/00"), WallMs(1_764_000_000_000)),
+                GatewayReport(GATEWAY, None, 4),
+                GatewayReport(NodeId("a/g1/00"), WallMs(1_764_000_000_000), 3),
             ],
             bridges=(ZoneId("b"),),
             shards={

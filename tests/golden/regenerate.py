@@ -8,7 +8,7 @@ from pathlib import Path
 
 from presence_actors.wire import native_msgpack
 from presence_actors.wire.native import encode_client, encode_server
-from presence_actors.wire.peer import INTRODUCED, encode_frame
+from presence_actors.wire.peer import INTRODUCED, VERSIONS, encode_frame
 from presence_actors.wire.stock.frames import Version, encode_json
 from tests.golden import supabase_frames as supabase
 from tests.golden.frames import NATIVE_CLIENT, NATIVE_SERVER
@@ -34,8 +34,8 @@ def main() -> None:
         packed = native_msgpack.encode_server(heard)
         contents[FOLDER / "native-v1-msgpack" / f"server-{name}.bin"] = packed
     for name, messages in PEER.items():
-        oldest = max((INTRODUCED.get(type(one), 11) for one in messages), default=11)
-        contents[FOLDER / "peer-v11" / f"{name}.bin"] = encode_frame(messages, oldest)
+        oldest = max([VERSIONS[0], *(INTRODUCED.get(type(one), 0) for one in messages)])
+        contents[FOLDER / "peer" / f"{name}.bin"] = encode_frame(messages, oldest)
     contents.update(_of_stock_clients())
     for path, content in contents.items():
         if path.exists() and "--replace" not in sys.argv[1:]:

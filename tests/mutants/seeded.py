@@ -1151,8 +1151,8 @@ MUTANTS: Final = (
     Mutant(
         "date the loss of a gateway by the wall clock in its successor's id",
         _RETURNS,
-        "if beat.runs_ms is None else",
-        "if True else",
+        "now.instant - beat.runs_ms,",
+        "now.instant - now.wall + int(gateway.rsplit('/', 1)[1][:12], 16),",
         _RULE,
         "lost_too",
     ),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig
@@ -34,9 +33,9 @@ HIDDEN = "hidden"
 class Office:
     """A cluster with present, absent and invisible users, and a watcher in each zone."""
 
-    def __init__(self, *, disks=True, deals=True, zones=("a",), **options) -> None:
+    def __init__(self, *, disks=True, zones=("a",), **options) -> None:
         config = ClusterConfig(shards=len(SHARDS), knobs=KNOBS, **options)
-        self.world = world = World(config, seed=1, disks=disks, deals=deals, zones=zones)
+        self.world = world = World(config, seed=1, disks=disks, zones=zones)
         self.notices: list[tuple[str, str]] = []
         world.notified = self.accept
         world.run(2_500)
@@ -132,41 +131,6 @@ def test_shards_move_to_more_workers_and_back_unnoticed(disks: bool, replicas: i
     assert office.events() == []
     nodes = {worker.node for worker in office.workers().values()}
     assert any(one.node not in nodes for one in office.replicas())
-
-
-@pytest.mark.long
-def test_a_hashed_zone_is_upgraded_and_then_evened_out_unnoticed_in_every_zone() -> None:
-    office = Office(nodes=3, zones=("a", "b"), deals=False)
-    world, rollout = office.world, office.world.rollout()
-    world.hosts.deals = True
-    rollout.restart()
-    office.settle()
-    assert not rollout.layout.table
-    office.scale(workers=4)
-    world.run(KNOBS.unreachable_after_ms)
-    assert rollout.layout.table
-    assert {len(file.shards) for name, file in world.disks.files.items() if "a/" in name} == {2}
-    office.check()
-    assert office.events() == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("replicas", variants(1, 2))
-def test_a_supervisor_that_reads_no_table_moves_shards_at_once_but_loses_nothing(replicas) -> None:
-    """An operator goes back to release 0.1.0."""
-    office = Office(nodes=4, replicas=replicas)
-    world, rollout = office.world, office.world.rollout()
-    assert rollout.layout.table
-    world.hosts.deals = False
-    directory, hashed = (
-        rollout.supervision.directory,
-        msgspec.structs.replace(rollout.layout, table={}),
-    )
-    directory = msgspec.structs.replace(directory, layout=hashed, version=directory.version + 1)
-    rollout.supervision.recover(directory)
-    world.run(ALL_OVER_MS)
-    office.check()
-    assert "online" not in statuses(office.watchers[0], HIDDEN)
 
 
 @pytest.mark.slow

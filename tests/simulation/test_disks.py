@@ -13,6 +13,7 @@ from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE
 from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, GossipPromise, Handover
 from presence_actors.core.replica import persistence
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.shared import placement
 from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
 from presence_actors.lab.sim.cluster.disks import File
@@ -117,11 +118,14 @@ def test_records_move_to_other_workers_and_shards_and_back(lossy: bool, monkeypa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2])
-def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int) -> None:
-    world = World(cluster(nodes=4, shards=8, replicas=replicas), seed=1, disks=True, deals=False)
+def test_the_files_of_a_hashed_cluster_open_in_a_dealt_one(replicas: int, monkeypatch) -> None:
+    """Release 0.1.0 placed its shards by hashing alone."""
+    monkeypatch.setattr(placement, "_deal", lambda *_: {})
+    world = World(cluster(nodes=4, shards=8, replicas=replicas), seed=1, disks=True)
     until_ready(world)
     choose(world, USERS, "kept")
     hashed = stored_shards(world)
+    monkeypatch.undo()
     restart(world)
     world.run(SAVED_MS)
     assert texts(world) == {"kept"}

@@ -152,7 +152,7 @@ def test_a_gateway_leaves_a_worker_that_its_beats_do_not_reach_before_anybody_is
 
 @pytest.mark.slow
 def test_nodes_with_and_without_a_pulse_work_together() -> None:
-    """An earlier release has no pulse, and retransmits before the slot of its acknowledgement."""
+    """A node without a pulse retransmits before the slot of its acknowledgement."""
     world = pulsing(nodes=3, replicas=2)
     world.config = replace(world.config, knobs=Knobs())
     world.kill(W[0], restart_after_ms=10)

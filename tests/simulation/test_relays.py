@@ -6,12 +6,11 @@ from functools import partial
 from itertools import product
 
 import pytest
-from msgspec.structs import replace
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Dial, WorkerEffect
 from presence_actors.core.ids import NodeName, ShardId, zone_of
-from presence_actors.core.messages import GossipPromise, PeerMessage
+from presence_actors.core.messages import PeerMessage
 from presence_actors.core.vocabulary import Intent, Set, Sub
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
 from presence_actors.lab.sim.cluster.process import Process
@@ -113,35 +112,6 @@ def test_the_last_rows_of_a_lost_zone_get_from_the_zone_that_has_them_to_the_oth
         world.kill(name, restart_after_ms=None)
     world.run(5_000)
     assert statuses(bert, "c0") == ["online", "away", "unreachable"]
-
-
-class WithOlderZone(World):
-    """Zone c neither sends nor reads the fields that version 13 has added to promises."""
-
-    def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
-        if "c" in (zone_of(sender.name), zone_of(to)):
-            messages = [
-                replace(one, hears=(), wants=None, is_standby=False)
-                if isinstance(one, GossipPromise)
-                else one
-                for one in messages
-            ]
-        super()._send(sender, to, messages)
-
-
-@pytest.mark.parametrize("apart", ["ab", "bc"])
-def test_a_zone_of_the_previous_release_relays_and_is_relayed(apart: str) -> None:
-    world = WithOlderZone(ClusterConfig(nodes=2, shards=1), seed=1, zones=("a", "b", "c"))
-    world.run(2_000)
-    clients = [world.client(zone, gateways=[0], zone=zone) for zone in world.zones]
-    watchers = [watching(world, zone, [*world.zones]) for zone in apart]
-    world.cut(*([name for name in world.processes if zone_of(name) == zone] for zone in apart))
-    for client in clients:
-        client.ask(Set(status="away"))
-    world.run(5_000)
-    for watcher, user in product(watchers, world.zones):
-        assert statuses(watcher, user)[-2:] == ["online", "away"]
-    assert replicas_agree(world)
 
 
 class WithDialledLinks(World):

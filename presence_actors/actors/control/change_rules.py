@@ -14,7 +14,6 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import zone_of
 from presence_actors.errors import UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
-from presence_actors.wire.peer import LAYOUTS_SINCE
 
 __all__ = [
     "fixed_difference",
@@ -22,7 +21,6 @@ __all__ = [
     "require_no_split",
     "require_same_tokens",
     "require_stand_ins",
-    "require_zones_follow_layouts",
 ]
 
 #: Constraints between a timeout of one process and an interval of another:
@@ -173,23 +171,6 @@ def require_no_split(
             f"--secret-file drops a link secret, and zone {other} is out of contact",
             remedy=f"wait for that zone, or run: {command_for(zone, f'retire-zone {other}')}",
         )
-
-
-def require_zones_follow_layouts(
-    inspections: Iterable[Inspection | None], directory: Directory
-) -> None:
-    """Check that every linked zone would find this zone's replicas after they have moved.
-
-    Raises:
-        UsageError: A zone runs a release that does not read layouts.
-    """
-    for link in (link for one in inspections if one is not None for link in one.links):
-        zone = zone_of(link.name)
-        if (link.version or LAYOUTS_SINCE) < LAYOUTS_SINCE and zone not in directory.retired:
-            raise UsageError(
-                f"zone {zone} speaks peer protocol {link.version}, and cannot follow a change",
-                remedy=f"first upgrade zone {zone}, or retire it",
-            )
 
 
 def _is_open(settings: Settings) -> bool:

@@ -226,7 +226,6 @@ class Supervision:
             trouble=reason,
             actor=actor_of(self._config, seat),
             generation=generation,
-            reads_tables=True,
         )
 
     def is_recovering(self, instant: Instant) -> bool:
@@ -436,8 +435,6 @@ class Supervision:
             return False
         layout = self._layout(listening, instant)
         roster = self._enlisted(before.roster or Roster(), "gateway")
-        vacant = (name for name in roster.vacant if name not in map(name_of, roster.running))
-        roster = msgspec.structs.replace(roster, vacant=tuple(vacant))
         ray_nodes = before.ray_nodes | {one.host: one.ray_node for one in self._of_role("gateway")}
         files = self._enlisted(before.files, "worker")
         racks = before.racks | {one.host: one.rack for one in self._of_role("worker")}
@@ -495,27 +492,15 @@ class Supervision:
         wish, hosts = self.wish, {actor.name: actor.host for actor in listening}
         # After a loss of all processes, Ray may have restarted workers away from their homes.
         homes = {actor.name: actor.home or actor.host for actor in listening}
-        layout, may_deal = self._directory.layout, self._all_read_tables()
+        layout = self._directory.layout
         if layout is None:
             layout = Layout({name: homes.get(name, "") for name in wish.workers}, wish.replicas)
-            layout = dealt(layout, shards=wish.shards, racks=self._racks) if may_deal else layout
+            layout = dealt(layout, shards=wish.shards, racks=self._racks)
         hosts = self._homes.renew(layout.hosts, hosts, instant)
         lost = [name for name in workers_of(layout) if name not in self._kept_seats()]
         return next_layout(
-            layout,
-            wish,
-            hosts=hosts,
-            progress=self.progress(),
-            lost=lost,
-            may_deal=may_deal,
-            racks=self._racks,
+            layout, wish, hosts=hosts, progress=self.progress(), lost=lost, racks=self._racks
         )
-
-    def _all_read_tables(self) -> bool:
-        """Return whether no process of release 0.1.0 can be running, not even a silent one."""
-        adopted = {seat.node_name for name in self.adopted for seat in self._actors[name]}
-        known = self._described
-        return adopted <= known.keys() and all(one.reads_tables for one in known.values())
 
     def _kept_seats(self) -> dict[NodeName, Seat]:
         """Return the wanted seats, and after them the others that still have an actor."""

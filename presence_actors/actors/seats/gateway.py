@@ -9,7 +9,7 @@ from functools import partial
 
 import msgspec
 
-from presence_actors.actors.directory import Description, Inspection, LeaseAnswer, Seat, is_worker
+from presence_actors.actors.directory import Description, Inspection, Seat, is_worker
 from presence_actors.actors.health import metrics
 from presence_actors.actors.health.machine_scrape import MachineScrape
 from presence_actors.actors.health.metrics import Reading
@@ -134,12 +134,6 @@ class HostedGateway(HostedSeat):
     def describe(self) -> Description:
         """Return the description, with the gateways that the supervisor may take off the roster."""
         return msgspec.structs.replace(super().describe(), lapsed=self._machine.lapsed_for_good)
-
-    def answer_lease(self, _node: str, _echo: int | None) -> LeaseAnswer | None:
-        """Answer a supervisor of release 0.2.0, after an upgrade was taken back."""
-        if self._driver.host.stopped:
-            return None
-        return LeaseAnswer(self.process.ray_node, self._machine.lease_report(SystemClock().now()))
 
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close all connections."""

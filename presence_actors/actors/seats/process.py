@@ -51,7 +51,6 @@ from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.link import LinkLimits
 from presence_actors.runtime.clock import SystemClock, shift_wall
 from presence_actors.wire.peer import (
-    INQUIRIES_SINCE,
     SUBJECT,
     VERSIONS,
     Reporter,
@@ -273,7 +272,6 @@ class SeatRuntime:
             seeds=tuple(self._hub.seeds()),
             actor=self._actor,
             metrics_url=self.metrics_url,
-            reads_tables=True,
         )
 
     def inspect(self, view: object = None) -> Inspection:
@@ -336,8 +334,7 @@ class SeatRuntime:
         if (paired := self._paired.get(to)) is not None:
             paired.inquiries.receive(self._seat.node_name, payload)
             return True
-        can_read = self._hub.is_linked(to) and self._hub.version_of(to) >= INQUIRIES_SINCE
-        return can_read and self._hub.send(to, payload)
+        return self._hub.is_linked(to) and self._hub.send(to, payload)
 
     def _on_frame(self, sender: NodeId, payload: bytes) -> None:
         if is_inquiry(payload):

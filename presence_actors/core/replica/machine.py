@@ -118,7 +118,7 @@ class ReplicaMachine:
 
         liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
         records = DurableRecords(context, liveness.news, has_webhooks=speaks, has_disk=has_disk)
-        self._records, self._progress = records, records.progress
+        self._records, self.progress = records, records.progress
         self.erasure = records.erasure
         gossip = self._gossip = Gossip(node, shard, store, knobs, now)
         if has_disk:
@@ -148,7 +148,7 @@ class ReplicaMachine:
         self._next_cleanup = self._due = now.instant
         self._wall_clock = WallClock()
         if is_ready:
-            self._progress.note_synced(is_alone=True)
+            self.progress.note_synced(is_alone=True)
 
     # The machine contract.
 
@@ -192,7 +192,7 @@ class ReplicaMachine:
             rows=presence.rows_total,
             durable=len(self._store.durable),
             topics_watched=self._attached.topics_watched,
-            gateways=self._attached.reports(),
+            gateways=self._attached.views(),
             peers=self.peers(self._context.now),
             digest=presence.digest_of_live().hex() if digest else "",
             origins=len(presence.vector),
@@ -242,7 +242,7 @@ class ReplicaMachine:
                 self._gossip.note_ack(sender, message, now)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
-        has_work = self._records.webhooks is not None or self._progress.has_work
+        has_work = self._records.webhooks is not None or self.progress.has_work
         has_output = self._context.effects or has_work or self.is_sending
         self._due = min(self._due, now.instant if has_output else self._gossip.next_round)
         return True
@@ -299,7 +299,7 @@ class ReplicaMachine:
         self._readiness.note_ready()
         self.awaits_handover = False
         self.note_records_complete()
-        self._progress.note_synced(is_alone=is_alone)
+        self.progress.note_synced(is_alone=is_alone)
         self._writer.write_urgent(self._records.take_early_intents())
         if self._records.webhooks is not None:
             self._records.webhooks.note_all()
@@ -400,7 +400,7 @@ class ReplicaMachine:
         for origin in self._store.take_new_origins():
             self._reachability.note_origin(origin)
         # Before the round, so that a peer gets the progress with its rows, and writes none itself.
-        if not self._progress.is_idle:
+        if not self.progress.is_idle:
             self._keep_progress()
         if now.instant >= self._gossip.next_round:
             self._round()
@@ -410,7 +410,7 @@ class ReplicaMachine:
         self._due = min(due, notify_at or due, self.erasure.deadline() or due)
         if self._writer.owes_old_intents and self._context.reach.ready:
             self._writer.send_old_intents()
-        if self._attached.send_changes(self._context) or self._progress.has_work:
+        if self._attached.send_changes(self._context) or self.progress.has_work:
             self._due = now.instant
         effects, self._context.effects = self._context.effects, []
         return effects
@@ -434,10 +434,10 @@ class ReplicaMachine:
 
     def _keep_progress(self) -> None:
         """Look at the changes that concern triggers, and write or drop their progress."""
-        self._progress.run_due()
+        self.progress.run_due()
         if self._store.is_clock_usable(self._context.now):
-            self._writer.write_urgent(self._progress.take_records())
-        self.erasure.drop(self._progress.take_needless())
+            self._writer.write_urgent(self.progress.take_records())
+        self.erasure.drop(self.progress.take_needless())
 
     def _notify(self, webhooks: Webhooks) -> Instant | None:
         """Send the webhooks that are due, write their records, and return when more are due."""
@@ -446,11 +446,11 @@ class ReplicaMachine:
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
-        is_behind = self._progress.armed and (
+        is_behind = self.progress.armed and (
             self._stall_guard.is_active(now.instant) or self._gossip.awaits_records(now)
         )
         # Without the record of an acceptance, a check in this tick would send that status again.
-        self._write_webhook_records()
+        self.write_webhook_records()
         webhooks.run_due(
             is_synced=context.is_ready and is_current,
             is_up_to_date=not is_behind,
@@ -459,18 +459,19 @@ class ReplicaMachine:
         )
         if self._gives_turns:
             context.lanes.run_due(now.instant, webhooks.take_turn)
-        self._write_webhook_records()
+        self.write_webhook_records()
         context.effects += context.lanes.take_started()
         due = (webhooks.deadline(), context.lanes.deadline() if self._gives_turns else None)
         return min((at for at in due if at is not None), default=None)
 
-    def _take_turn(self, waiter: Waiter, now: Now) -> None:
-        """Use a place that has become free. The worker calls `_write_webhook_records` next."""
+    def take_turn(self, waiter: Waiter, now: Now) -> None:
+        """Use a place that has become free. The worker calls `write_webhook_records` next."""
         self._context.now = now
         if (webhooks := self._records.webhooks) is not None:
             webhooks.take_turn(waiter)
 
-    def _write_webhook_records(self) -> None:
+    def write_webhook_records(self) -> None:
+        """Write what the webhooks have recorded since the last call."""
         records = self._records
         if records.webhooks is not None and self._store.is_clock_usable(self._context.now):
             self._writer.write_urgent(records.webhooks.take_records())
@@ -614,13 +615,13 @@ class ReplicaMachine:
         """Return a slice of the users that have a session."""
         return scan(self._store, self._context.reach, question, now.wall)
 
-    def _lag_ms_for(self, gateway: NodeId) -> int:
+    def lag_ms_for(self, gateway: NodeId) -> int:
         """Return `lag_ms` without a gateway itself, which counts its own link's lag already."""
         if not self._lags:
             return self.lag_ms
         return next((age_ms for age_ms, other in self._lags if other != gateway), 0)
 
-    def _occupants(self, question: RoomQuestion) -> RoomSlice:
+    def occupants(self, question: RoomQuestion) -> RoomSlice:
         """Return a slice of the entries in rooms."""
         return scan_rooms(self._store, self._context.reach, question)
 

@@ -246,7 +246,7 @@ class Persistence:
         sends = self._deliver_own(sends, now)
         for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
             replica.awaits_handover = False
-            replica._progress.lacks_a_file = lacks_a_file(  # noqa: SLF001  # it is not released
+            replica.progress.lacks_a_file = lacks_a_file(
                 replica.shard,
                 chain.from_iterable(self._receiver.finished.values()),
                 shards=self._shards,

@@ -161,10 +161,9 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
-        if promise.ready and is_level and not self.memory.is_settled:
+        if promise.memory and promise.ready and is_level and not self.memory.is_settled:
             is_local = zone_of(sender) == zone_of(context.node)
-            report = promise.memory or self.memory.guess(promise.seen[PRESENCE], context.now)
-            self.memory.note_peer(*report, context.now, is_local=is_local)
+            self.memory.note_peer(*promise.memory, context.now, is_local=is_local)
         if not self._has_reports and promise.ready and is_level:
             # The peer may be too new, or just awake, and so not know whether a holder is silent.
             old = {

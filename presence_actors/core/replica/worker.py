@@ -268,7 +268,7 @@ class WorkerMachine:
         replica = self._replicas.get(question.shard)
         if replica is None:
             return RoomSlice(is_synced=False)
-        return replica._occupants(question)  # noqa: SLF001  # a public member would be released
+        return replica.occupants(question)
 
     @property
     def node(self) -> NodeId:
@@ -320,18 +320,18 @@ class WorkerMachine:
         self._tick_by(self._lanes.deadline())
 
     def _give_turns(self, batch: _Batch) -> None:
-        """Let the replicas use the free places. A public method of theirs would be released."""
+        """Let the replicas use the free places."""
         served: dict[ShardId, ReplicaMachine] = {}
 
         def give_turn(waiter: Waiter) -> None:
             if (replica := self._replicas.get(waiter.shard)) is not None:
                 served[waiter.shard] = replica
-                replica._take_turn(waiter, self._now)  # noqa: SLF001
+                replica.take_turn(waiter, self._now)
 
         self._lanes.run_due(self._now.instant, give_turn)
         for shard, replica in served.items():
             # An answer may come before the next tick, and needs the record of its notification.
-            replica._write_webhook_records()  # noqa: SLF001
+            replica.write_webhook_records()
             self._wake(shard)
         batch.take(self._lanes.take_started())
 
@@ -535,7 +535,7 @@ class WorkerMachine:
                 self._sending[shard] = None
             if disk is not None and (position := replica.urgent_position):
                 disk.writer.note_urgent(shard, position)
-            if disk is not None and (progress := replica._progress).misplaced:  # noqa: SLF001
+            if disk is not None and (progress := replica.progress).misplaced:
                 disk.forward_misplaced(replica, progress.take_misplaced(), now)
         if self._notifies:
             self._give_turns(batch)
@@ -677,7 +677,7 @@ class WorkerMachine:
                 if shard in self._replicas
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
-            lag_ms=max((one._lag_ms_for(gateway) for one in self._replicas.values()), default=0),  # noqa: SLF001
+            lag_ms=max((one.lag_ms_for(gateway) for one in self._replicas.values()), default=0),
             awaits_ms=self._returns.refusals_ms(now),
             timing=self._clocks.timing_for(name_of(gateway)),
             is_removed=beat is not None and not self._attendance.vouch(gateway, now.instant),

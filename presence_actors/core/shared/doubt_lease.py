@@ -37,7 +37,6 @@ from presence_actors.core.messages import Lease, Refusal, Roster
 __all__ = [
     "MACHINES_MIN",
     "HeldLease",
-    "LeaseReport",
     "Tally",
     "Terms",
     "Testimony",
@@ -52,14 +51,6 @@ _MARGIN_MS: Final = 1_000
 
 #: A worker's seat and its machine. A restart in place changes neither.
 _Voter = tuple[NodeName, str]
-
-
-class LeaseReport(msgspec.Struct, frozen=True):
-    """A gateway's answer to a supervisor of release 0.2.0, which keeps the leases itself."""
-
-    gateway: NodeId
-    at: Instant
-    has_lapsed: bool
 
 
 class Testimony(msgspec.Struct, frozen=True):

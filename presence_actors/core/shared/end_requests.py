@@ -63,7 +63,7 @@ class EndRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ref: str | None = None
     #: An explanation for the user.
     text: str = ""
-    #: Whether a kick also revokes the user's tokens. Earlier releases skip this field.
+    #: Whether a kick also revokes the user's tokens.
     is_logout: bool = False
 
     @property
@@ -96,8 +96,7 @@ def end_request_row(
         epoch=0,
         status=REMOVED,
         holder="",
-        # Any other request keeps the bytes that earlier releases write.
-        value=_ENCODER.encode(value if is_logout else msgspec.structs.astuple(value)[:-1]),
+        value=_ENCODER.encode(value),
     )
 
 

@@ -44,7 +44,6 @@ __all__ = [
     "Wish",
     "awaited",
     "dealt",
-    "for_other_zones",
     "gateway_beside",
     "is_free_to_restart",
     "is_free_to_stop",
@@ -203,24 +202,6 @@ def _deal(
     return {shard: tuple(names) for shard, names in table.items()}
 
 
-def for_other_zones(layout: Layout) -> Layout:
-    """Return a layout with the same members and resting replicas that needs no table.
-
-    Release 0.1.0 reads no table, and drops it from the reports that it passes on. Other zones never
-    ask which members are leaving, so this layout places nothing, and lists all members as leaving.
-    """
-    if not layout.table:
-        return layout
-    members = {shard: tuple(members_of(shard, layout)) for shard in layout.table}
-    # A shard's last replica cannot rest, so its silence must count.
-    resting = tuple(
-        name
-        for name in layout.resting
-        if all(name in retiring_from(one, layout) for one in members if name in members[one])
-    )
-    return Layout({}, layout.replicas, members, resting, layout.version)
-
-
 def placed_on(shard: ShardId, layout: Layout) -> list[NodeName]:
     """Return the workers whose replicas of the shard are to stay, best first."""
     if shard in layout.table:
@@ -280,7 +261,6 @@ def next_layout(
     hosts: Mapping[NodeName, str],
     progress: Mapping[NodeName, Progress],
     lost: Collection[NodeName] = (),
-    may_deal: bool = True,
     racks: Mapping[str, str] = _NO_RACKS,
 ) -> Layout:
     """Return the layout to publish next, which is `layout` itself if no step is possible.
@@ -291,14 +271,12 @@ def next_layout(
         hosts: The actual host of each worker that runs and listens for peers.
         progress: The latest report of each worker.
         lost: Workers that will not return. Their leaving replicas are removed without a report.
-        may_deal: Whether every process of the zone reads tables. It does if the layout has one.
         racks: The rack or availability zone of each host that names one.
     """
     if all(name in hosts or name in layout.hosts for name in wish.workers):
         actual = {name: hosts.get(name) or layout.hosts[name] for name in wish.workers}
         wanted = Layout(actual, wish.replicas, resting=wish.resting, version=layout.version + 1)
-        if may_deal or layout.table:
-            wanted = dealt(wanted, shards=wish.shards, racks=racks)
+        wanted = dealt(wanted, shards=wish.shards, racks=racks)
         is_resized = actual.keys() != layout.hosts.keys() or wish.replicas != layout.replicas
         may_spread = not (layout.leaving or wish.resting) and all(name in hosts for name in actual)
         if is_resized or (may_spread and _spreads_better(wanted, layout, wish.shards, racks)):

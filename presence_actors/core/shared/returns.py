@@ -32,9 +32,8 @@ import enum
 import sys
 from typing import Final, NamedTuple
 
-from crdt import VersionVector
 from presence_actors.config import FOREVER_MS, Knobs
-from presence_actors.core.ids import NodeId, ShardId, name_of, started_wall
+from presence_actors.core.ids import NodeId, ShardId, name_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Beat, Memory, Roster
 from presence_actors.core.triggers import Wait
@@ -264,10 +263,9 @@ class WorkerReturns(Returns):
         self._gateways = {g: one for g, one in self._gateways.items() if g in self._roster.running}
 
     def note_beat(self, gateway: NodeId, beat: Beat, now: Now) -> None:
-        """Record a gateway's report. One of release 0.3.0 or earlier tells no age."""
-        runs_ms = now.wall - started_wall(gateway) if beat.runs_ms is None else beat.runs_ms
+        """Record a gateway's report."""
         closed_until = now.instant + beat.closed_ms if beat.closed_ms else LONG_AGO
-        self._gateways[gateway] = _Gateway(now.instant, now.instant - runs_ms, closed_until)
+        self._gateways[gateway] = _Gateway(now.instant, now.instant - beat.runs_ms, closed_until)
         self.note_refusals(beat.awaits_ms, now)
         for shard in beat.lacks:
             self._lacked_at[shard] = now.instant
@@ -398,12 +396,6 @@ class ShardMemory:
         age_ms = max(0, now.instant - self._began)
         is_whole = self.verdict is Memory.WHOLE
         return self.verdict, min(age_ms, self._returns.restart_ms) if is_whole else age_ms
-
-    def guess(self, seen: VersionVector, now: Now) -> tuple[Memory, int]:
-        """Return the `report` for a peer of release 0.3.0 or earlier, by its oldest origin."""
-        age_ms = now.wall - min(map(started_wall, seen.origins()), default=now.wall)
-        is_recent = age_ms < self._returns.restart_ms and self._returns.had_clients
-        return Memory.LACKING if is_recent else Memory.WHOLE, age_ms
 
     def note_peer(self, theirs: Memory, age_ms: int, now: Now, *, is_local: bool) -> None:
         """Take over the verdict of a peer whose rows we have, if its memory reaches further back.

@@ -45,7 +45,7 @@ marker puts the marker's *generation* into its epoch, and records without it are
 generation also makes the records of a user who signs up again supersede the erased ones. In place
 of a generation, entries have the flag `RETURNED`.
 
-All rules are stored on disk. A change that earlier releases cannot skip needs a new file format.
+All rules are stored on disk. A change that the last release cannot skip needs a new file format.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _OffValue(_Value, frozen=True, array_like=True, gc=False):
-    #: When the switch was switched off. Earlier releases skip this field, and write none.
+    #: When the switch was switched off. Files of the first releases lack it.
     at: WallMs = WallMs(0)
 
 
@@ -295,7 +295,7 @@ class _ActivityValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: None if the activity was cleared.
     data: Meta | None
     offline: bool
-    #: Oldest first. Encoded only if set; earlier releases skip it.
+    #: Oldest first. Encoded only if set.
     earlier: tuple[_Version, ...] = ()
 
 
@@ -388,7 +388,6 @@ class _MarkerValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ends: WallMs
     instead: None
     secret: Annotated[bytes, msgspec.Meta(max_length=blake2b.MAX_KEY_SIZE)]
-    #: Earlier releases skip this field.
     issued_before: WallMs | None = None
 
 

@@ -3,7 +3,7 @@
 A trigger is a switch among the rules (`core.shared.rules`), of the kind `trigger/ROOM<1f>ID`. Its
 user is `ALL` if it waits for an empty room, and its room is empty if it waits for an `offline`.
 
-Like any rule it has its user's topic, so that earlier releases can save it, and a marker erases it.
+Like any rule it has its user's topic, so that a marker erases it.
 But it is stored in the shard of its *home*, the topic whose rows it depends on.
 
 The triggers of one user and room share a record of *progress*, of the kind `progress/ROOM`, in the

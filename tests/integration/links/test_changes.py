@@ -2,13 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 
 import pytest
 
 from presence_actors.actors.control.change_rules import (
     require_no_split,
-    require_zones_follow_layouts,
 )
 from presence_actors.actors.directory import Directory, Seat
 from presence_actors.actors.seats.process import HostEvent, SeatRuntime
@@ -118,21 +117,6 @@ async def test_a_new_kind_of_message_goes_only_to_a_release_that_has_it(
         one.process.send(B, [*new, *REPORT])
         received = (await other.next(MessagesReceived)).messages
         assert received == ([*new, *REPORT] if theirs == NEWEST else REPORT)
-
-
-@pytest.mark.parametrize("theirs", [11, NEWEST])
-async def test_a_zone_of_version_11_gets_no_inquiry_and_keeps_shards_from_moving(
-    play: Play, theirs: int
-) -> None:
-    async with two_zones(versions=(peer.VERSIONS, range(11, theirs + 1))) as (one, other):
-        other.process.inquiries.serve("echo", bytes, other_zones=True)
-        answer = await one.process.inquiries.ask(B, "echo", b"!", timeout_s=STEP_SECONDS)
-        inspections = [one.process.inspect(), None]
-    assert answer == (None if theirs == 11 else b"!")
-    require_zones_follow_layouts(inspections, Directory(retired=("b",)))
-    refusal = pytest.raises(UsageError, match="zone b speaks peer protocol 11")
-    with refusal if theirs == 11 else nullcontext():
-        require_zones_follow_layouts(inspections, KNOWS_B)
 
 
 @pytest.mark.parametrize(

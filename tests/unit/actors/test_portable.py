@@ -63,7 +63,7 @@ SHARED_METHODS = {
         _take_over _wait_for_change _wait_for_first_round _watch _watch_machines describe directory
         heal inject overview process_id remove_machine restore_zone retire_zone set_faults settings
         stop _describe _place""",
-    HostedGateway: "answer_lease describe drain end_drain inspect sample_links",
+    HostedGateway: "describe drain end_drain inspect sample_links",
     HostedWorker: """
         answer_lease ask_zone describe export inspect open_shards read_arrived_files report restore
         run_beside sample_links""",

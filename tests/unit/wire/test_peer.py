@@ -25,7 +25,7 @@ from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
 from tests.golden.peer_frames import ALICE, GATEWAY, HASHER, LOBBY, OTHER, PEER, UNSTAMPED, WORKER
 from tests.long_runs import long_cases
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v11"
+GOLDEN = Path(__file__).parents[2] / "golden" / "peer"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
@@ -36,7 +36,7 @@ def summed(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("name", PEER)
-def test_a_golden_peer_frame_decodes_for_ever(name: str) -> None:
+def test_a_golden_peer_frame_still_decodes(name: str) -> None:
     """Two releases exchange frames during a rolling upgrade."""
     assert decode_frame((GOLDEN / f"{name}.bin").read_bytes()) == PEER[name]
     assert decode_frame(encode_frame(PEER[name])) == PEER[name]

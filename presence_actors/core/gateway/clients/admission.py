@@ -119,7 +119,7 @@ class Admission:
             return
         identity = connection.identity
         if hello.session and is_foreign(hello.session, identity):
-            # Send no `err` first: released clients would retry after it.
+            # Send no `err` first: clients would retry after it.
             gateway.registry.history.note_refusal(identity, Cause.REFUSED, OTHER_USER)
             self._connections.close(connection.id, CloseCode.KICKED, OTHER_USER)
             return

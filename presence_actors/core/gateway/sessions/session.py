@@ -132,7 +132,7 @@ SessionKey = tuple[str, str, str]
 _NO_STAMP = Stamp(0)
 _NO_ORIGIN = Origin("")
 _START_DIGITS = 12
-#: An id from `mint_session`. Clients and earlier releases choose other forms, which name no user.
+#: An id from `mint_session`. Clients may choose other forms, which name no user.
 _BOUND_ID = re.compile(r"[0-9a-f]{12}-[0-9a-f]{15}-[0-9a-f]{8}")
 V = TypeVar("V")
 #: A shared, immutable empty mapping for the fields that are empty in most sessions.

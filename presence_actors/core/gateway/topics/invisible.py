@@ -8,7 +8,7 @@ whose own row says `stays_visible`, and this module is not told of such entries.
 That copy is needless once all holders have the intent, and the tombstones of what they ended are
 gone: the user's next session loads the intent anyway. So an intent ages by one *round* whenever
 its replica confirms that it is in contact with all servers and saves its records. Time in a
-partition, without a disk, or at a replica of an earlier release does not count.
+partition or without a disk does not count.
 """
 
 from __future__ import annotations

@@ -14,9 +14,8 @@ from typing import Final
 
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import ShardHealth
-from presence_actors.core.ids import started_wall
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import Memory, Roster
+from presence_actors.core.messages import Memory
 from presence_actors.core.shared.returns import LONG_AGO
 
 __all__ = ["Restart"]
@@ -32,9 +31,9 @@ class Restart:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        #: The starts of the oldest client, of the oldest dead gateway, and of the oldest replica.
+        #: The starts of the oldest client and of the oldest replica.
         self._oldest_client = 0 if context.returns.had_clients else math.inf
-        self._oldest_dead = self._zone_began = math.inf
+        self._zone_began = math.inf
         #: Since when the oldest process that we know of has run, by its age.
         self._running_since: int = context.started
         #: When no shard was last known to be whole, and whether some then awaited clients.
@@ -44,11 +43,6 @@ class Restart:
         self._late: deque[int] = deque()
 
     # Signs.
-
-    def note_roster(self, roster: Roster | None) -> None:
-        """Record the dead gateways."""
-        dead = () if roster is None else roster.ended.values()
-        self._oldest_dead = min(map(started_wall, dead), default=math.inf)
 
     def note_worker(self, runs_ms: int) -> None:
         """Record the age of a worker."""
@@ -108,14 +102,11 @@ class Restart:
     def awaits_clients(self, health: ShardHealth) -> bool:
         """Return the verdict of a shard's replica.
 
-        One that takes the cluster for new will hear of earlier clients with our next beat. One of
-        release 0.3.0 or earlier has no verdict, and is given the usual wait by the wall clock.
+        One that takes the cluster for new will hear of earlier clients with our next beat.
         """
         reach = health.reach
         if not reach.ready:
             return False
-        if reach.memory is None:
-            return self._predates(min(self._oldest_client, self._oldest_dead), health.began)
         is_new = reach.memory is Memory.NEW
         return self.has_earlier_clients if is_new else reach.memory is Memory.LACKING
 

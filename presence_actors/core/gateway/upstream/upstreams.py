@@ -99,7 +99,6 @@ class Upstreams:
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         now = self._context.now
         self.beats.note_cluster(event)
-        self.health.restart.note_roster(event.roster)
         for upstream in self.by_shard:
             if not upstream.number and not upstream.candidates:
                 # No worker was silent so far.
@@ -173,7 +172,7 @@ class Upstreams:
     def _is_current(self, state: WorkerState, changed: Changed) -> bool:
         """Return whether changes belong to the shard's current attachment."""
         if changed.opens:
-            state.marks_openings, upstream = True, self.by_shard[changed.shard]
+            upstream = self.by_shard[changed.shard]
             if (upstream.node, upstream.number) == (state.node, changed.opens):
                 state.left.discard(changed.shard)
         return changed.shard not in state.left
@@ -211,7 +210,7 @@ class Upstreams:
             name = upstream.worker
             if name is not None and (name in silent or self.workers.is_worse(upstream, name)):
                 state = self.workers[name]
-                if name not in silent and state.marks_openings and upstream.shard in state.ready:
+                if name not in silent and upstream.shard in state.ready:
                     (late if state.contact is PeerState.LATE else planned).append(upstream)
                 else:
                     self._leave(name)
@@ -312,7 +311,7 @@ class Upstreams:
         """End the stream to a worker, and with it all attachments there."""
         state = self.workers[name]
         state.stream, self.health.is_unsettled = None, True
-        state.left, state.marks_openings = set(), False
+        state.left = set()
         for upstream in state.upstreams:
             if upstream.worker == name:
                 self._detach(upstream, state)

@@ -39,8 +39,6 @@ class WorkerState:
         self.upstreams: list[Upstream] = []
         #: None unless a shard is attached to the worker.
         self.stream: Stream | None = None
-        #: Whether the worker has set `Changed.opens` in this stream. Only then can a shard leave.
-        self.marks_openings = False
         #: The shards that have left this stream, until a new attachment opens in it.
         self.left: set[ShardId] = set()
         self.last_message_at: Instant | None = None

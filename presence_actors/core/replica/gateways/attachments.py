@@ -37,7 +37,6 @@ from presence_actors.core.messages import (
     Beat,
     Changed,
     ErasureReport,
-    GatewayReport,
     Operations,
     Reach,
     Said,
@@ -49,6 +48,7 @@ from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
 from presence_actors.core.shared.rules import is_trigger
 from presence_actors.core.values import FOR_ALL, INTENT_KEY
+from presence_actors.core.views import AttachedView
 
 __all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
 
@@ -389,10 +389,10 @@ class AttachedGateways:
                     by_gateway.setdefault(watcher.gateway, []).append(broadcast)
         return by_gateway
 
-    def reports(self) -> list[GatewayReport]:
-        """Return a liveness report on each attached gateway, sorted, for operators."""
+    def views(self) -> list[AttachedView]:
+        """Return a view of each attached gateway, sorted, for operators."""
         return [
-            GatewayReport(gateway, attachment.silent_since)
+            AttachedView(gateway, attachment.silent_since)
             for gateway, attachment in sorted(self._attachments.items())
         ]
 

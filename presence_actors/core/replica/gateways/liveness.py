@@ -21,13 +21,13 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.shared.contact import Finding, PeerState
-from presence_actors.core.shared.placement import gateway_beside, worker_beside
+from presence_actors.core.shared.placement import worker_beside
 from presence_actors.core.shared.returns import LONG_AGO, News, Returns
 
 __all__ = ["GatewayLiveness"]
@@ -71,7 +71,7 @@ class GatewayLiveness:
         self._contacts: dict[NodeId, _Contact] = {}
         #: {name: the last report on its incarnation that was dropped most recently}.
         self._dropped: dict[NodeName, GatewayReport] = {}
-        #: The roster of each zone that is not retired; None for a zone of an earlier release.
+        #: The roster of each zone that is not retired; None until its supervisor has one.
         self._rosters: dict[ZoneId, Roster | None] = {zone: None}
         #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
         self.silent: dict[NodeId, WallMs] = {}
@@ -148,7 +148,7 @@ class GatewayLiveness:
         for report in reports:
             since, beat = report.silent_since, report.beat
             contact = self._contacts.get(report.gateway) or self._meet_reported(report, now)
-            if contact is None or (beat or 0) > now.wall:
+            if contact is None or beat > now.wall:
                 continue  # No honest counter is that great, and none could overtake it.
             if beat and beat <= contact.beat and since is None and not contact.late_ms:
                 continue  # No news, as in the echo of our own report.
@@ -158,7 +158,6 @@ class GatewayLiveness:
                 contact.beat = beat or 1
                 self.note_silent(report.gateway, since or WallMs(now.wall - late_ms), now)
             elif since is None:
-                beat = contact.beat + 1 if beat is None else beat
                 contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
                 # The same beat by a quicker way shows that it was younger than we had to assume.
                 at = (
@@ -170,8 +169,7 @@ class GatewayLiveness:
                     if lapses or self.lapses:
                         self._note_lapses(report.gateway, (lapses or {}).get(report.gateway, ()))
             elif (
-                beat is not None
-                and beat >= contact.beat
+                beat >= contact.beat
                 and contact.state is PeerState.HEARD
                 # The lag may be the peer's own. Without any news, we cannot know better.
                 and not (contact.beat and delays and report.gateway in delays)
@@ -225,16 +223,13 @@ class GatewayLiveness:
         return gateway in self.lapsed or self._has_ended(gateway)
 
     def _has_ended(self, gateway: NodeId) -> bool:
-        """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""
-        if (roster := self._rosters.get(zone_of(gateway))) is not None:
-            return roster.is_dead(gateway)
-        return any(is_newer(other, gateway) for other in self._contacts)
+        """Return whether there is evidence of a gateway's end."""
+        roster = self._rosters.get(zone_of(gateway))
+        return roster is not None and roster.is_dead(gateway)
 
     def is_given_up(self, worker: NodeId) -> bool:
         """Return whether the gateway beside a worker has lost its lease."""
-        roster, name = self._rosters.get(zone_of(worker)), name_of(worker)
-        is_vacant = roster is not None and gateway_beside(name) in roster.vacant
-        return is_vacant or any(_worker_beside(one) == name for one in self.lapsed)
+        return any(_worker_beside(one) == name_of(worker) for one in self.lapsed)
 
     @property
     def has_lapses(self) -> bool:

@@ -33,7 +33,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of,
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import Layout, ZoneReport
-from presence_actors.core.shared.placement import for_other_zones, layout_of, members_of
+from presence_actors.core.shared.placement import layout_of, members_of
 
 __all__ = ["ZoneDirectory"]
 
@@ -192,7 +192,7 @@ def _report_of(zone: ZoneId, event: ClusterChanged) -> ZoneReport:
         return numbers.setdefault(host, str(len(numbers)))
 
     workers = [Worker(one.name, short(one.host), one.address) for one in event.workers]
-    layout, roster = event.layout and for_other_zones(event.layout), event.roster
+    layout, roster = event.layout, event.roster
     if layout is not None:
         layout = replace(layout, hosts={name: short(at) for name, at in layout.hosts.items()})
     if roster is not None:

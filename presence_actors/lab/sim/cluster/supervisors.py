@@ -107,8 +107,6 @@ class Hosts:
         #: The seats that have no actor, and those whose actor has yet to start.
         self.removed: set[NodeName] = set()
         self._starting: set[NodeName] = set()
-        #: Whether processes follow the table of a layout. Those of release 0.1.0 do not.
-        self.deals = True
 
     def has_head(self, _zone: str) -> bool:
         """Return whether the machine of a zone's supervisor runs."""
@@ -356,7 +354,6 @@ class Supervisor:
                 actor=actor,
                 progress=one.worker.progress() if is_worker else None,
                 generation=self._generations.get(actor, ""),
-                reads_tables=self._hosts.deals,
                 lease_ms=self._world.config.knobs.lease_ms,
                 lapsed=() if is_worker else one.gateway.lapsed_for_good,
             )

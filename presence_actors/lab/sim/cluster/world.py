@@ -158,7 +158,6 @@ class World:
         encode_every: One in this many frames between processes is encoded, and must decode to the
             same messages. The rest are passed as objects, which is cheaper and equivalent.
         disks: Whether workers keep their records in files, which outlive them (`World.disks`).
-        deals: Whether shards are dealt evenly at the start, or only hashed as in release 0.1.0.
     """
 
     def __init__(
@@ -171,7 +170,6 @@ class World:
         check_every: int = 20,
         encode_every: int = 10,
         disks: bool = False,
-        deals: bool = True,
     ) -> None:
         self.config = config.check()
         self.check_every = check_every
@@ -205,9 +203,9 @@ class World:
         #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
         self._serving: dict[ConnectionId, Process] = {}
         self._seed = seed
-        self._bring_up(late, deals=deals)
+        self._bring_up(late)
 
-    def _bring_up(self, late: Collection[NodeName], *, deals: bool = True) -> None:
+    def _bring_up(self, late: Collection[NodeName]) -> None:
         for zone in self.zones:
             for index in range(self.config.workers):
                 # A joining zone must sync with the others before it is ready.
@@ -217,7 +215,6 @@ class World:
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
         self.hosts = self._new_hosts()
-        self.hosts.deals = deals
         for name, process in self.processes.items():
             if name in late:
                 process.alive = False

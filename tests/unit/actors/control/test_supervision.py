@@ -25,6 +25,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.shared import doubt_lease
+from presence_actors.core.shared.placement import dealt
 from presence_actors.errors import UsageError
 from presence_actors.storage.claims import Claim
 
@@ -106,7 +107,8 @@ def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_a_worker_change
         workers = cluster_changed(supervision.directory).workers
         assert [worker.has_started for worker in workers] == [True, True, round_ > 0]
         layouts.append(supervision.directory.layout)
-    assert layouts == 3 * [Layout({"a/w0": "ray-node", "a/w1": "other", "a/w2": ""}, 2)]
+    first = Layout({"a/w0": "ray-node", "a/w1": "other", "a/w2": ""}, 2)
+    assert layouts == 3 * [dealt(first, shards=CONFIG.shards)]
     assert [entry.link_address[1] for entry in supervision.directory.workers] == [1, 4, 3]
     supervision.renew_directory(instant=Instant(instant + AWAY_MS_MAX), wall=WallMs(1_002))
     assert supervision.directory.layout.hosts["a/w1"] == "ray-node"
@@ -349,7 +351,7 @@ def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:
     for racks in (4 * [""], "rrss"):
         for index, rack in enumerate(racks):
             one = description_of(f"a/w{index}", host=str(index))
-            supervision.learn(msgspec.structs.replace(one, rack=rack, reads_tables=True))
+            supervision.learn(msgspec.structs.replace(one, rack=rack))
         assert supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
     table = supervision.directory.layout.table
     assert {len({racks[int(name[-1])] for name in names}) for names in table.values()} == {2}
@@ -435,17 +437,3 @@ def test_a_cluster_is_settled_only_when_every_seat_listens_and_has_the_directory
     assert supervision.is_settled()
     supervision.fail(Seat("a", "gateway", 0), "a missing package", Instant(2))
     assert not supervision.is_settled()
-
-
-@pytest.mark.parametrize("third", ["new", "old", "silent"])
-def test_shards_are_dealt_only_if_every_process_is_known_to_read_tables(third: str) -> None:
-    supervision = Supervision(ClusterConfig(workers=3, gateways=1), started=Instant(0))
-    supervision.adopt(["worker-0", "worker-1", "worker-2", "gateway-0"])
-    for name in ("a/w0", "a/w1", "a/w2", "a/g0"):
-        if name != "a/g0" or third != "silent":
-            reads_tables = name != "a/g0" or third == "new"
-            supervision.learn(
-                msgspec.structs.replace(description_of(name), reads_tables=reads_tables)
-            )
-    supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
-    assert bool(supervision.directory.layout.table) == (third == "new")

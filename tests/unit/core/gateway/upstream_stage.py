@@ -96,7 +96,7 @@ class Trial:
         beats = self.upstreams.take_beats(may_leave=may_leave)
         for upstream in self.upstreams.take_lost():
             self.upstreams.announce(upstream, self.entries, *self.topics)
-        return {to: [replace(beat, timing=None, runs_ms=None)] for to, (beat,) in beats.items()}
+        return {to: [replace(beat, timing=None, runs_ms=0)] for to, (beat,) in beats.items()}
 
     def looks_twice(self, instant: int) -> None:
         """Call `runs` at this instant, and again at the second check for silence."""
@@ -130,7 +130,7 @@ class Trial:
         segment = Segment(self.gateway, newest.stream, sequence, ack, list(bodies))
         changes, done = self.upstreams.receive(newest.receiver, segment)
         for upstream, _ in changes:
-            upstream.attached = True
+            upstream.attached, upstream.reach_received_at = True, self.at
         return [one for _, one in changes], done
 
     def confirms(self, sender: NodeId | None = None) -> list[RequestId]:

@@ -186,8 +186,11 @@ def test_a_relay_that_overtook_the_direct_path_passes_when_it_is_repeated() -> N
         (segment(attach(FAR, entry(holder=FAR))), "sent a Segment"),
         (Beat(1, [SHARD]), "sent a Beat"),
         (Handover(SHARD, 1, [intent()]), "sent a Handover"),
-        (promise(holders=[GatewayReport(incarnation("a/g0", 9), None)]), "gateway of another zone"),
-        (replace(promise(), relayed=[GatewayReport(G0, WallMs(1))]), "as silent"),
+        (
+            promise(holders=[GatewayReport(incarnation("a/g0", 9), None, 1)]),
+            "gateway of another zone",
+        ),
+        (replace(promise(), relayed=[GatewayReport(G0, WallMs(1), 1)]), "as silent"),
         (report("c", "a/w7"), "not its own"),
         (replace(report("c", "c/w0"), roster=Roster({G0: "x"})), "not its own"),
     ],

@@ -16,7 +16,6 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     BeatAck,
-    GatewayReport,
     Memory,
     Operations,
     PeerMessage,
@@ -34,6 +33,7 @@ from presence_actors.core.values import (
     decode_last_seen,
     pack_status,
 )
+from presence_actors.core.views import AttachedView
 from tests.unit.core.builders import (
     G0,
     G1,
@@ -495,7 +495,7 @@ def test_a_replica_expires_no_lease_right_after_a_stall(*, cluster_changes: bool
     if cluster_changes:
         stage.happens(ClusterChanged([Worker(name_of(W0), "host")]))
     assert stage.flushes() == []
-    assert stage.machine.inspect().gateways == [GatewayReport(G0, None)]
+    assert stage.machine.inspect().gateways == [AttachedView(G0, None)]
     assert not stage.ended(HOME)
     assert stage.accepts(G0, BEAT)
     stage.passes(stage.at + 1_000)

@@ -20,7 +20,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.messages import Said as Word
 from presence_actors.core.values import LastSeenValue, decode_end, decode_last_seen
-from presence_actors.core.views import PeerLag
+from presence_actors.core.views import AttachedView, PeerLag
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import (
     G0,
@@ -424,8 +424,9 @@ def hear_of(
     stage: Stage, instant: int, *, gateway: NodeId = G0, silent_since: int | None = None
 ) -> None:
     """Advance the clock while W1 reports every 500 ms that a gateway beats or is silent."""
-    report = GatewayReport(gateway, None if silent_since is None else at(silent_since).wall)
+    since = None if silent_since is None else at(silent_since).wall
     while stage.at < instant:
+        report = GatewayReport(gateway, since, beat=1 + stage.at)
         stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
 
@@ -566,7 +567,7 @@ def test_the_report_of_an_absent_peer_keeps_no_gateway_alive(*, leaves: bool) ->
     other = incarnation("a/g1")
     stage.hears(G0, attach())
     stage.hears(other, attach(gateway=other))
-    stage.hears(W1, promise(holders=[GatewayReport(other, None)]))
+    stage.hears(W1, promise(holders=[GatewayReport(other, None, 1)]))
     if leaves:
         stage.happens(ClusterChanged([Worker(name_of(W0), "host")]))
     found = reaches(stage, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 500)
@@ -621,7 +622,7 @@ def test_inspect_reports_rows_gateways_and_peers() -> None:
     view = stage.machine.inspect()
     assert (view.shard, view.ready, view.deltas_refused) == (SHARD, True, 1)
     assert (view.entries, view.rows, view.durable, view.topics_watched) == (2, 3, 1, 1)
-    assert view.gateways == [GatewayReport(G0, None)]
+    assert view.gateways == [AttachedView(G0, None)]
     assert view.peers == [
         PeerLag(name=name_of(W1), node=W1, ready=True, lag_ms=200),
         PeerLag(name=name_of(W2), node=None, ready=False, lag_ms=None),

@@ -12,14 +12,11 @@ from presence_actors.core.messages import Layout
 from presence_actors.core.shared.placement import (
     Wish,
     dealt,
-    for_other_zones,
     layout_of,
-    members_of,
     next_layout,
     placed_on,
     rank,
     replicas_of,
-    retiring_from,
     shard_of,
 )
 
@@ -155,34 +152,15 @@ def test_a_cluster_that_hashing_fills_evenly_has_no_table() -> None:
     assert dealt_on(2, 2).table == {}
 
 
-def test_a_hashed_cluster_is_dealt_when_it_is_scaled_and_all_processes_read_tables() -> None:
+def test_a_hashed_cluster_is_dealt_when_it_is_scaled() -> None:
     hosts = {worker.name: worker.host for worker in workers(*"uvwxyz")}
     hashed = Layout(dict([*hosts.items()][:4]), 2)
 
-    def after(layout: Layout, nodes: int, *, may_deal: bool) -> Layout:
+    def after(layout: Layout, nodes: int) -> Layout:
         wish = Wish([*hosts][:nodes], 2, SHARDS)
-        return next_layout(layout, wish, hosts=hosts, progress={}, may_deal=may_deal)
+        return next_layout(layout, wish, hosts=hosts, progress={})
 
-    assert after(hashed, 4, may_deal=True) is hashed
-    assert after(hashed, 5, may_deal=False).table == {}
-    even = after(hashed, 5, may_deal=True)
+    assert after(hashed, 4) is hashed
+    even = after(hashed, 5)
     assert even.table == dealt_on(5, 5).table != {}
-    assert after(even, 6, may_deal=False).table == dealt_on(6, 6).table
-
-
-@pytest.mark.parametrize("replicas", [1, 2])
-def test_other_zones_find_the_members_without_the_table(replicas: int) -> None:
-    before = dealt_on(5, 5, replicas)
-    wish = Wish([*before.hosts][:4], replicas, SHARDS, resting=(NodeName("a/w1"),))
-    layout = next_layout(before, wish, hosts=before.hosts, progress={})
-    told = for_other_zones(layout)
-
-    def resting(shard: ShardId, one: Layout) -> list[NodeName]:
-        return [name for name in retiring_from(shard, one) if name in one.resting]
-
-    assert layout.table
-    assert layout.leaving
-    assert not told.table
-    for shard in map(ShardId, range(SHARDS)):
-        assert members_of(shard, told) == members_of(shard, layout)
-        assert resting(shard, told) == (resting(shard, layout) if replicas > 1 else [])
+    assert after(even, 6).table == dealt_on(6, 6).table

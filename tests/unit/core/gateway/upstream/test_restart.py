@@ -9,27 +9,23 @@ from presence_actors.core.events import ClientTurnedAway, DrainRequested
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import ShardHealth
 from presence_actors.core.gateway.upstream.restart import Restart
-from presence_actors.core.ids import mint_node_id
-from presence_actors.core.messages import Memory, Reach, Roster
+from presence_actors.core.messages import Memory, Reach
 from tests.unit.core.builders import G0, WALL, at
 from tests.unit.core.gateway.gateway_stage import Stage
 
 MINUTE = 60_000
-DEAD = mint_node_id("a/g1", start_wall_ms=WALL - MINUTE, random_64=1)
 
 
-def awaits(memory, *, client=None, dead=None, began=0, after_ms=10) -> bool:
+def awaits(memory, *, client=None, began=0, after_ms=10) -> bool:
     restart, health = Restart(context := Context(G0, Knobs(), at(0))), ShardHealth(at(0))
     health.note_reach(Reach(True, {}, {}, {}, memory=memory), WALL + began)
     restart.note_began(health.began)
-    restart.note_roster(dead and Roster(ended={"a/g1": dead}))
     if client is not None:
         restart.note_client(WALL + client)
     context.now = at(after_ms)
     return restart.awaits_clients(health)
 
 
-@pytest.mark.parametrize("memory", [Memory.NEW, None], ids=["new", "of 0.3.0"])
 @pytest.mark.parametrize(
     ("signs", "expected"),
     [
@@ -41,8 +37,12 @@ def awaits(memory, *, client=None, dead=None, began=0, after_ms=10) -> bool:
         pytest.param({"client": -9 * MINUTE, "began": -2 * MINUTE}, False, id="long over"),
     ],
 )
-def test_a_client_from_before_the_replicas_shows_a_restart(memory, signs, expected) -> None:
-    assert awaits(memory, **signs) is expected
+def test_a_client_from_before_the_replicas_shows_a_restart(signs, expected) -> None:
+    assert awaits(Memory.NEW, **signs) is expected
+
+
+def test_without_such_a_client_the_verdict_is_the_replicas() -> None:
+    assert [one for one in Memory if awaits(one)] == [Memory.LACKING]
 
 
 def test_a_client_that_is_younger_than_a_worker_shows_no_restart() -> None:
@@ -68,10 +68,6 @@ def test_only_many_clients_at_once_near_the_end_of_a_wait_show_a_queue(first_ms,
         context.now = at(first_ms + number * gap_ms)
         restart.count_return(WALL - MINUTE)
     assert (context.returns.kept_out_until(context.now) > 0) is is_crowd
-
-
-def test_only_for_a_replica_without_a_verdict_does_a_gateway_judge_the_dead_itself() -> None:
-    assert [awaits(one, dead=DEAD) for one in (None, *Memory)] == [True, False, False, True]
 
 
 @pytest.mark.parametrize(

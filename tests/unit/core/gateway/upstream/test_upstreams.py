@@ -304,6 +304,7 @@ def test_a_gateway_returns_to_a_worker_that_was_out_once_that_has_heard_the_othe
     """Until then it reports them as silent, which would put a mark on all their users."""
     trial = standing(W1, own_worker=W1)
     streams_after(trial, 20, {W0: [0]})
+    trial.attached()
     streams_after(trial, 1, {W0: [0], W1: [0]})
     assert trial.chosen() == W0
     streams_after(trial, SILENCE // BEAT + 1, {W0: [0], W1: [0]})
@@ -318,11 +319,11 @@ def test_an_unsynced_own_worker_is_left_only_for_a_synced_replica() -> None:
 
 
 def test_an_own_worker_that_is_synced_in_some_shards_causes_one_move() -> None:
-    """The other shards attach again where they were, and then stay."""
+    """The other shards stay where they are."""
     trial = standing(W0, shards=3, own_worker=W1)
-    assert streams_after(trial, 20, {W0: [0, 1, 2], W1: [1]}) == {2, 3}
+    assert streams_after(trial, 20, {W0: [0, 1, 2], W1: [1]}) == {1, 2}
     assert nodes_of(trial) == [W0, W1, W0]
-    assert [upstream.number for upstream in trial.upstreams] == [2, 2, 2]
+    assert [upstream.number for upstream in trial.upstreams] == [1, 2, 1]
 
 
 def test_a_shard_without_a_replica_at_the_own_worker_stays_where_it_is() -> None:
@@ -472,7 +473,7 @@ def test_a_new_gateway_is_not_ready_while_shards_are_attaching() -> None:
     second.note_reach(ALL_REACHABLE)
     assert [before, trial.upstreams.health.unready] == ["starting", None]
     assert trial.upstreams.inspect() == [
-        AttachmentView(ShardId(shard), name(W0), W0, 1, attached=True, ready=True)
+        AttachmentView(ShardId(shard), name(W0), W0, 1, attached=True, ready=True, since=trial.at)
         for shard in (0, 1)
     ]
 
@@ -525,8 +526,6 @@ def test_a_shard_that_left_a_stream_takes_nothing_of_its_earlier_attachment() ->
     """Even after it has returned to that stream, which the other shard has kept open."""
     trial = standing(W0, shards=2, own_worker=W1)
     trial.receives(replace(changed(), opens=1), sequence=2)
-    for upstream in trial.upstreams:
-        upstream.reach_received_at = 0
     trial.upstream.queue.confirm(7)
     (old,) = trial.segments()
     trial.acks(W0, W1)

@@ -9,10 +9,11 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE, Changed, GatewayReport, Reach
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.replica.gateways import attachments
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
 from presence_actors.core.shared.reliable_stream import Stream
+from presence_actors.core.views import AttachedView
 from tests.unit.core.builders import (
     G0,
     G1,
@@ -236,7 +237,7 @@ def test_reports_give_the_start_of_silence_for_each_gateway() -> None:
     attached.add(G1, 1, None, at(LEASE_MS))
     attached.add(G0, 1, None, at(0))
     attached.expire(at(LEASE_MS))
-    assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
+    assert attached.views() == [AttachedView(G0, at(0).wall), AttachedView(G1, None)]
 
 
 def test_a_lease_expires_as_of_the_last_message_and_the_next_one_renews_it() -> None:

@@ -79,12 +79,6 @@ def test_a_new_replica_takes_over_a_silence_unless_it_has_later_news() -> None:
     assert silent(found, 20) == {G0: -60_000}
 
 
-def test_a_report_of_an_earlier_release_counts_as_a_beat() -> None:
-    found = liveness()
-    found.note_reports([GatewayReport(G0, None)], at(SILENT), is_level=True)
-    assert silent(found, SILENT) == {G1: 0}
-
-
 def test_an_impossible_counter_silences_no_gateway() -> None:
     found = liveness()
     found.note_reports([GatewayReport(G0, None, 1 << 60)], at(1), is_level=True)
@@ -144,14 +138,6 @@ def test_a_gateway_of_another_zone_is_silent_but_never_overdue() -> None:
     assert list(found.silent) == [FAR]
     found.note_cluster(ClusterChanged([], roster=BOTH), at(0))
     assert FAR not in found, "its zone is retired"
-
-
-def test_in_a_zone_of_an_earlier_release_a_successor_is_evidence() -> None:
-    found = liveness()
-    hears(found, 1, FAR)
-    assert not found.is_dead(FAR)
-    hears(found, 2, incarnation("b/g0", 2))
-    assert found.is_dead(FAR)
 
 
 def test_reports_on_unknown_gateways_take_bounded_memory() -> None:
