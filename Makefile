@@ -105,6 +105,9 @@ test-virtual: $(STAMP)  ## run the gate's other scenarios and properties, under 
 test-sockets: $(STAMP) node-packages  ## run the gate's other tests with real sockets, Node.js and Chromium
 	$(PYTEST) -n 4 --dist worksteal -m "$(TIER) and not ray" $(REAL_CLOCK) $(ARGS)
 
+test-upgrades: $(STAMP) node-packages  ## run the long tests with the code of earlier releases
+	$(PYTEST) -n 2 $(GROUPED) -m long tests/integration/upgrades $(ARGS)
+
 test-ray: $(STAMP) node-packages  ## run the gate's other tests on real Ray
 	$(PYTEST) -n 2 $(GROUPED) -m "$(TIER) and ray" tests/integration $(ARGS)
 

@@ -6,8 +6,10 @@ from pathlib import Path
 
 from tests.project_files import ROOT
 
-#: The commits from which users upgrade: 0.1.0, a checkout after it, 0.2.0, 0.3.0 and 0.4.0.
-RELEASES = ("92914a75", "4975b3ee", "91bcf197", "a6a2968f", "ad2fa1c8")
+#: The last release, from which a running cluster upgrades.
+RELEASE = "5090c3ba"
+#: Of these, only the stored data must open.
+RELEASE_0_3, RELEASE_0_4 = "a6a2968f", "ad2fa1c8"
 
 
 def build(project: Path, folder: Path, target: str = "wheel") -> Path:

@@ -113,19 +113,15 @@ test("the gateway takes each command, and the reads show it", async (t) => {
   await until(() => kicked.ended && revoked.ended && named.ended)
 })
 
-test("rooms are listed and read together, unless the gateway is too old for that", async () => {
+test("rooms are listed and read together", async () => {
   await presence.publish("viewer", "desk", { rooms: { "ticket:1": {}, elsewhere: {} } })
   const [list, read] = [() => presence.rooms({ prefix: "ticket:" }).all(), () => presence.readRooms(["ticket:1", "ticket:2"])]
-  if (process.env.PRESENCE_IS_OLDER) {
-    for (const call of [list, read]) await assert.rejects(call, /RequestRefused: .* release has this route/)
-    return
-  }
   await until(async () => (await list()).items.length)
   assert.deepEqual(await list(), { items: [{ room: "ticket:1", users: 1, devices: 1 }], complete: true })
   assert.deepEqual(Array.from(await read(), ([name, room]) => [name, ...room.who().keys()]), [["ticket:1", "viewer"], ["ticket:2"]])
 })
 
-test("a trigger is listed, cancelled, or fired without a wait", { skip: process.env.PRESENCE_IS_OLDER }, async () => {
+test("a trigger is listed, cancelled, or fired without a wait", async () => {
   const shop = new Backend(server.urls, { key: server.key, namespace: "shop" })
   const lastGone = () => {
     const { headers, body } = webhooks.findLast((one) => one.body.includes("presence.gone"))
@@ -183,7 +179,7 @@ test("a server that cannot start, or cannot obey, says why", async () => {
   await assert.rejects(server.cut(7), { name: "UsageError", message: /7/ })
 })
 
-test("the preset of times goes to the server, which names the known ones", { skip: process.env.PRESENCE_IS_OLDER }, async () => {
+test("the preset of times goes to the server, which names the known ones", async () => {
   await assert.rejects(startServer({ command, times: "fast" }), /--times.*default.*quick/s)
 })
 

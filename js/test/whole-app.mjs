@@ -1,5 +1,5 @@
-// The kit and the hooks against a service of 0.2.0, for tests/integration/upgrades/test_apps.py.
-// Arguments: the key of tokens, that of webhooks, the port for those, and the URLs of two nodes.
+// An app that uses much of the kit, for tests/integration/upgrades/test_apps.py. Arguments: the
+// package's folder, the key of tokens, that of webhooks, the port for those, and a node's URL.
 // Prints "cut" and "heal" for the service, and "ok" at its end.
 
 import assert from "node:assert/strict"
@@ -9,16 +9,14 @@ import { buffer } from "node:stream/consumers"
 
 import WebSocket from "ws"
 
-import { connect } from "../presence.js"
-import { Backend, RequestRefused } from "../server/index.js"
-import { until } from "./cluster.mjs"
-
-const [key, webhookKey, port, url] = process.argv.slice(2)
+const [folder, key, webhookKey, port, url] = process.argv.slice(2)
+const { connect } = await import(`${folder}/presence.js`)
+const { Backend } = await import(`${folder}/server/index.js`)
 const backend = new Backend(url, { key, webhookKey })
 const received = new PassThrough({ objectMode: true })
 const webhooks = received[Symbol.asyncIterator]()
 createServer(async (request, response) => {
-  received.write(await backend.verifyWebhook(request.headers, await buffer(request)))
+  received.write(await backend.readWebhook(request.headers, await buffer(request)))
   response.end()
 }).listen(Number(port), "127.0.0.1")
 
@@ -65,16 +63,6 @@ async function useTheKit() {
   assert.ok(await backend.forgotten("ann"))
 }
 
-async function missTheNewCalls() {
-  const lacks = (route) => (error) => {
-    assert.match(error.message, new RegExp(`${route}.*release has this route`))
-    return error instanceof RequestRefused
-  }
-  await assert.rejects(backend.rooms({ prefix: "x" }).all(), lacks("/v1/rooms"))
-  await assert.rejects(backend.readRooms(["x", "y"]), lacks("/v1/topics"))
-}
-
-/** That service sends no `certain`, so the kit must derive it everywhere. */
 async function followALeaveDuringACut() {
   const statuses = statusesOf(["gus", "nobody"])
   const shown = async (fields) => {
@@ -93,21 +81,6 @@ async function followALeaveDuringACut() {
   await shown({ user: "gus", status: "offline", certain: true })
 }
 
-/** The hook only subscribes, so it needs no new route. It comes last, as it replaces globals. */
-async function useManyRooms() {
-  await backend.publish("di", "door", { rooms: { y: {} } })
-  const token = await backend.token("cy")
-  await import("global-jsdom/register")
-  const { createElement } = await import("react")
-  const { render } = await import("@testing-library/react")
-  const { PresenceProvider, useRooms } = await import("../react.js")
-  const Rooms = () => [...useRooms(["x", "y"]).rooms].map(([name, room]) => `${name}:${[...room.users.keys()]};`)
-  const { container } = render(createElement(PresenceProvider, { url, token, WebSocket }, createElement(Rooms)))
-  await until("the hook shows both rooms", () => container.textContent === "x:;y:di;")
-}
-
 await useTheKit()
-await missTheNewCalls()
 await followALeaveDuringACut()
-await useManyRooms()
 process.stdout.write("ok\n", () => process.exit(0))

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import msgspec
 import ray
 from msgspec.structs import replace
-from ray.exceptions import RayError, RayTaskError
+from ray.exceptions import RayError
 
 from presence_actors.actors.control import change_rules, machine_checks, preconditions
 from presence_actors.actors.control.readiness import (
@@ -533,7 +533,7 @@ class Cluster:
         Takes the arguments of `start` and `scale`, and raises like `scale`. What is not given stays
         as it is. With `refuse_old_tokens`, a new key may disconnect the clients of the old one.
         """
-        running = self.settings()
+        running = self.settings_to_restart()
         wanted = _with_arguments(
             replace(running, config=config or running.config),
             allowed_origins,
@@ -548,11 +548,17 @@ class Cluster:
         if wait:
             self.wait_changed(progress, timeout_s=timeout_s)
 
+    def settings_to_restart(self) -> Settings:
+        """Return `settings()`, or raise `UsageError` if that release cannot run beside ours."""
+        running = self.settings()
+        change_rules.require_upgradable([running])
+        return running
+
     def restart_with(
         self, changed: Settings, *, refuse_old_tokens: bool = False, over_ms: int = OVER_MS
     ) -> None:
         """Order a restart like `restart`, with a changed copy of `settings()`. Does not wait."""
-        running, release = self.settings(), this_release()
+        running, release = self.settings_to_restart(), this_release()
         wanted = replace(
             changed,
             release=release,
@@ -694,6 +700,7 @@ class Cluster:
                 where=f"cluster {config.zone}",
             )
         in_use = self._settings_in_use() or [running]
+        change_rules.require_upgradable(in_use)  # An earlier upgrade may have halted midway.
         change_rules.require_coexistence(in_use, wanted)
         described = self.descriptions()
         restarts = {running.generation, *(one.generation for one in described)} != {
@@ -929,7 +936,6 @@ class Cluster:
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
             self._refresh()
-            # Ray would print a stack trace for the inspection of an older release's worker.
             gateways = self._inspect_seats(seats_of(self.config, "gateway")).values()
             return end_of_run(gateways, before=self._previous_end(), now=SystemClock().now().wall)
         return WallMs(0)
@@ -947,8 +953,7 @@ class Cluster:
 
     def _wait_until_saved(self) -> str | None:
         """Describe the changes that are still unsaved after `_SAVE_SECONDS`, if there are any."""
-        # The workers of a release without generations send inspections that this one cannot read.
-        if self.config.data == NO_DATA or not (self._generation or self._state.generation):
+        if self.config.data == NO_DATA:
             return None
         workers = seats_of(self.config, "worker")
         deadline = time.monotonic() + _SAVE_SECONDS
@@ -1020,7 +1025,7 @@ class Cluster:
                 self._record_secrets(settings, with_key=with_key)
                 if urls:
                     self._folder.note_gateways(urls)
-                self._folder.update(self._state)
+                self._folder.write(self._state)
 
     def _is_recorded(self) -> bool:
         """Return whether the state folder is that of this cluster, and not of another machine's."""
@@ -1041,19 +1046,14 @@ class Cluster:
 
         Raises:
             Unavailable: The actor does not exist or does not respond.
-            UsageError: An older release started the cluster.
         """
-        ask = getattr(self._require(actor_of(self.config, seat)), "ask", None)
-        if ask is None:
-            raise preconditions.older_release_error(self.config.zone)
-        call = ask.remote(seat, method, *arguments)
+        actor: Any = self._require(actor_of(self.config, seat))
+        call = actor.ask.remote(seat, method, *arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
             return ray.get(call, timeout=_CALL_SECONDS)
 
     def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        ask = getattr(self._require(SUPERVISOR), method, None)
-        if ask is None:
-            raise preconditions.older_release_error(self.config.zone)
+        ask = getattr(self._require(SUPERVISOR), method)
         with connection.translated(f"{SUPERVISOR} of cluster {self.config.zone}"):
             return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
 
@@ -1068,19 +1068,16 @@ class Cluster:
         """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
         calls: dict[Seat, Any] = {}
         for seat in seats:
-            handle = self._find(actor_of(self.config, seat))
-            calls[seat] = None if handle is None else _inspect(handle, seat, method)
+            handle: Any = self._find(actor_of(self.config, seat))
+            calls[seat] = None if handle is None else handle.ask.remote(seat, method)
         deadline = time.monotonic() + _CALL_SECONDS
         inspections: dict[str, Inspection | None] = {}
         for seat, call in calls.items():
             inspections[seat.actor_name] = None
-            try:
+            with contextlib.suppress(RayError):
                 if call is not None:
                     left = max(0.1, deadline - time.monotonic())
                     inspections[seat.actor_name] = ray.get(call, timeout=left)
-            except RayError as error:
-                if isinstance(error, RayTaskError) and method != "inspect":  # An earlier release.
-                    inspections |= self._inspect_seats([seat])
         return inspections
 
     def _has_supervisor(self) -> bool:
@@ -1238,11 +1235,6 @@ def _create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's hand
     from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
 
     return actor_factory.create_supervisor(SupervisorActor, settings)
-
-
-def _inspect(handle: Any, seat: Seat, method: str) -> Any:  # noqa: ANN401  # Ray's types
-    """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
-    return handle.ask.remote(seat, method) if hasattr(handle, "ask") else handle.inspect.remote()
 
 
 def _release(watchdog: RayWatchdog | None) -> None:

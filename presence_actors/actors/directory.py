@@ -244,7 +244,7 @@ class Directory(Portable, frozen=True):
     layout: Layout | None = None
     #: None unless a change is under way.
     change: Change | None = None
-    #: The gateways that may be running. None from an earlier release.
+    #: The gateways that may be running. None until the supervisor has reached the workers.
     roster: Roster | None = None
     #: The same for workers: those whose files no successor has taken over.
     files: Roster = Roster()
@@ -351,7 +351,7 @@ class Description(Portable, frozen=True):
     #: The id of its Ray node, and the value of `config.rack_label` there.
     ray_node: str = ""
     rack: str = ""
-    #: Its `Knobs.lease_ms`; 0 if it takes no part in leases, like an earlier release.
+    #: Its `Knobs.lease_ms`; 0 if it takes no part in leases, as on loopback.
     lease_ms: int = 0
     #: Gateways: the replaced ones that have lapsed for good, by this one's count.
     lapsed: tuple[NodeId, ...] = ()
@@ -462,7 +462,7 @@ class Inspection(Portable, frozen=True):
     disk: DiskInfo | None = None
     #: None if the seat has no encrypted links.
     certificate: CertificateInfo | None = None
-    #: None if an earlier release runs at the seat.
+    #: None in the simulator.
     signals: Signals | None = None
     usage: Usage | None = None
     #: Draining gateways: the sessions that only their next request can move.

@@ -67,7 +67,7 @@ class ServerControl:
         except (OSError, msgspec.DecodeError) as error:
             raise PresenceError(
                 f"presence serve does not answer at {self._folder / _SOCKET} ({error}); wait "
-                "until it has started, or restart it if it runs an earlier release"
+                "until it has started"
             ) from error
 
 

@@ -2,13 +2,13 @@
 
 import hmac
 import secrets
-from typing import Final, Self
+from typing import Final
 
 import msgspec
 
 from presence_actors.actors.portable import Portable
 from presence_actors.actors.release import Release
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
 
 #: The service name in the handshake of peer links. It is the same in every zone.
@@ -84,23 +84,6 @@ class Settings(Portable, frozen=True, kw_only=True):
     order: Order = Order()
     #: Actors of another generation are restarted (`generation_of`).
     generation: str = ""
-
-    @classmethod
-    def from_bytes(cls, encoded: bytes) -> Self:
-        """Decode settings. Those of an earlier release get the short lease, unless they chose one.
-
-        They have no `lease_ms`, and have `unreachable_ms_max` even if nobody has set it.
-        """
-        settings = super().from_bytes(encoded)
-        given = msgspec.msgpack.decode(encoded)["config"].get("knobs", {})
-        if "lease_ms" in given or any("unreachable_ms_max" in key for key in settings.file_keys):
-            return settings
-        given.pop("unreachable_ms_max", None)
-        unset = msgspec.convert(given, Knobs)
-        if unset.unreachable_ms_max != settings.config.knobs.unreachable_ms_max:
-            return settings
-        config = msgspec.structs.replace(settings.config, knobs=unset)
-        return msgspec.structs.replace(settings, config=config)
 
     @property
     def token_keys(self) -> list[bytes | None]:

@@ -6,7 +6,7 @@ command orders a change by creating a successor, and so does a supervisor (`Succ
 its predecessor, and carries out the steps of `Reconciler`. `lab.sim.cluster.supervisors` makes the
 same calls in the same order.
 
-The class gains no methods: an earlier release could not call it, and so not take an upgrade back.
+The class gains no methods: the last release could not call it, and so not take an upgrade back.
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
 settled cluster it keeps one call open at each actor. The call returns when the actor's description

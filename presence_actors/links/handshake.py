@@ -75,7 +75,7 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_SIZE, max_length=NONCE_SIZE)]
     #: The number of shards; 0 if unspecified.
     shards: Annotated[int, msgspec.Meta(ge=0, le=SHARDS_MAX)] = 0
-    #: The number of HMACs that the sender can read in a proof.
+    #: The number of HMACs that the sender can read in a proof. 0.5.0 sends no more.
     proofs_max: Annotated[int, msgspec.Meta(ge=1)] = 1
     #: The gateway in a worker's process, if the link can carry its frames too.
     partner: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)] | None = None
@@ -174,9 +174,8 @@ class LinkIdentity:
         )
 
     def proof(self, prover: Side, *, dialer: Hello, listener: Hello) -> bytes:
-        """Return the proof for two hellos. A peer that reads one HMAC gets the oldest key's."""
-        reader = listener if prover is Side.DIALER else dialer
-        return b"".join([*self._hmacs(prover, dialer, listener).values()][-reader.proofs_max :])
+        """Return the proof for two hellos."""
+        return b"".join(self._hmacs(prover, dialer, listener).values())
 
     def check_proof(
         self, proof: bytes, prover: Side, *, dialer: Hello, listener: Hello

@@ -10,9 +10,6 @@ import pytest
 from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.ids import NodeName, Topic
-from presence_actors.core.messages import Attach
-from presence_actors.core.replica.gateways.attachments import AttachedGateways
-from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set
 from presence_actors.lab.sim.cluster.world import Client, World
@@ -167,24 +164,6 @@ def test_a_new_gateway_omits_entries_that_are_silent_for_longer_than_it_has_inte
     world.run(500)
     assert kept(world)[:2] == [1, 0]
     assert [in_room(one) for one in watchers] == [[], []]
-
-
-@pytest.mark.parametrize("earlier", ["gateways", "replicas"])
-def test_beside_an_earlier_release_gateways_have_all_intents(earlier: str, monkeypatch) -> None:
-    """Such a gateway never sets `is_first`. Such a replica ignores it, and confirms nothing."""
-    attach = AttachedGateways.attach
-
-    def attach_without_flag(self, message: Attach, *rest):
-        return attach(self, msgspec.structs.replace(message, is_first=False), *rest)
-
-    monkeypatch.setattr(AttachedGateways, "attach", attach_without_flag)
-    if earlier == "replicas":
-        monkeypatch.setattr(Writer, "confirm_intents", lambda *_: None)
-    world = started()
-    hide_and_leave(world)
-    world.run(SETTLED_MS)
-    restart(world, G[1])
-    assert kept(world) == [len(USERS) * (earlier == "replicas"), len(USERS)]
 
 
 def test_a_switch_visits_only_the_rooms_of_its_user(monkeypatch) -> None:

@@ -3,6 +3,7 @@
 This module does no I/O. Each error names the cause and the remedy.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from itertools import permutations
 from typing import Final
@@ -21,8 +22,11 @@ __all__ = [
     "require_no_split",
     "require_same_tokens",
     "require_stand_ins",
+    "require_upgradable",
 ]
 
+#: The versions before 0.5.0. Links cannot tell 0.4.0 from it, since both have one peer protocol.
+_TOO_OLD: Final = re.compile(r"0\.([0-4]\.|5\.0\.dev)")
 #: Constraints between a timeout of one process and an interval of another:
 #: (the longer setting, the least factor, the shorter setting).
 _ACROSS_PROCESSES: Final = (
@@ -60,6 +64,22 @@ def fixed_difference(running: ClusterConfig, wanted: ClusterConfig) -> str | Non
         if differs:
             return f"{option} cannot change while the cluster runs, since {why}"
     return None
+
+
+def require_upgradable(in_use: Iterable[Settings]) -> None:
+    """Check that this release can run beside the processes that have these settings.
+
+    Raises:
+        UsageError: One of them runs a release before 0.5.0.
+    """
+    for settings in in_use:
+        if _TOO_OLD.match(version := settings.release.version):
+            zone = settings.config.zone
+            raise UsageError(
+                f"cluster {zone} runs release {version}, and a rolling restart needs 0.5.0",
+                remedy=f"upgrade it to 0.5.0 first, or stop it with: {command_for(zone, 'down')}, "
+                "and start this release on the same data; see CHANGELOG.md#come-from-050",
+            )
 
 
 def require_coexistence(running: Sequence[Settings], wanted: Settings) -> None:

@@ -44,14 +44,6 @@ def needs_cluster(zone: str) -> UsageError:
     )
 
 
-def older_release_error(zone: str) -> UsageError:
-    """Return the error for a cluster that is too old to have the requested actor method."""
-    return UsageError(
-        f"cluster {zone} was started by an older release of presence-actors",
-        remedy=f"stop it with: {command_for(zone, 'down')}",
-    )
-
-
 def require_none_running(folder: StateFolder) -> None:
     """Check that no cluster of this zone is running, and clean up after a dead one.
 

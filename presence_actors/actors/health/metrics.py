@@ -1,8 +1,8 @@
 """Defines every metric, and reads them from surveys and a gateway's counters. Does no I/O.
 
 Machines and drivers only count. Their figures become readings when a gateway is scraped, or a node
-reports to Ray. Names and labels are released; the manual's table is made from `METRICS`. No label
-holds a user, a topic or a shard, so the number of series grows only with the processes.
+reports to Ray. The manual's table is made from `METRICS`. No label holds a user, a topic or a
+shard, so the number of series grows only with the processes.
 """
 
 from collections import Counter

@@ -101,7 +101,7 @@ class LocalRay(msgspec.Struct, frozen=True):
     process_id: int
     #: Ray's own files. Not in the state directory: paths of Unix sockets must be short.
     folder: str
-    #: The file with Ray's output; empty for a Ray of an earlier release.
+    #: The file with Ray's output.
     log: str = ""
 
 
@@ -196,11 +196,8 @@ def stop(ray: LocalRay) -> None:
     if child is not None:
         child.wait(timeout=_TERMINATE_SECONDS)
     _keep_errors(ray)
-    # An earlier release may have started this Ray, without an enclosing folder.
-    for folder in (Path(ray.folder), Path(ray.folder).parent):
-        if folder.name.startswith(_FOLDER_PREFIX):
-            shutil.rmtree(folder, ignore_errors=True)
-            break
+    if (enclosing := Path(ray.folder).parent).name.startswith(_FOLDER_PREFIX):
+        shutil.rmtree(enclosing, ignore_errors=True)
 
 
 def is_running(ray: LocalRay) -> bool:

@@ -30,9 +30,7 @@ LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _GATEWAYS_FILE: Final = "gateways"
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
-#: The version of `STATE_FILE`. A file without one has version 0. Version 2 adds `config.nodes`;
-#: in earlier files, workers and gateways are apart. Version 3 adds `config.data`, and version 4 the
-#: options for metrics and logs.
+#: The version of `STATE_FILE`. Earlier ones only lack fields, which get their defaults.
 VERSION: Final = 4
 _DATA_FOLDER: Final = "data"
 _LOG_FOLDER: Final = "logs"
@@ -147,18 +145,12 @@ class StateFolder:
                 remedy="stop the processes of that cluster manually and remove the file",
             ) from error
 
-    def write(self, state: ClusterState, *, version: int = VERSION) -> None:
+    def write(self, state: ClusterState) -> None:
         """Record a cluster in a file that only its owner can read."""
         self._make()
-        content = _StateFile(**msgspec.structs.asdict(state), version=version)
+        content = _StateFile(**msgspec.structs.asdict(state))
         write_secret(self.path / STATE_FILE, msgspec.json.format(msgspec.json.encode(content)))
         self._note_log_folder(state.config.logs)
-
-    def update(self, state: ClusterState) -> None:
-        """Record a change. The version stays, so that the earlier release can take it back."""
-        with self._translated_errors():
-            recorded = msgspec.json.decode((self.path / STATE_FILE).read_bytes(), type=_Version)
-        self.write(state, version=recorded.version)
 
     def write_link_secret(self, secret: bytes) -> None:
         """Store the secret of the peer links."""

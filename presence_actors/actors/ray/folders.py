@@ -112,7 +112,7 @@ class Folders:
             call = handle.ask.remote(seat, "run_beside", function, *arguments)
             try:
                 return ray.get(call, timeout=_STEP_SECONDS)
-            except (AttributeError, RayActorError):  # It has an earlier release, or has died.
+            except RayActorError:
                 del residents[machine]
         node = actor_factory.machine_addresses()[machine]
         return actor_factory.run_on(node, function, *arguments, settings=self._settings)

@@ -365,8 +365,7 @@ def _versions(
         yield Check(
             "versions",
             Level.WARNING,
-            f"versions and limits are unknown at {listed(unknown)}, after a start or on an earlier "
-            "release; try again in a moment, or upgrade the cluster",
+            f"versions and limits are unknown at {listed(unknown)}; try again in a moment",
         )
     links = [link for one in survey.answers().values() for link in one.links]
     spoken = {(zone_of(link.name), link.version) for link in links if link.version}

@@ -50,7 +50,7 @@ _RAY_PROBE_SECONDS: Final = 1.0
 _TIMED_OUT: Final = "timed out"
 _REASONS: Final = {
     401: "it has another cluster secret",
-    404: "it is no gateway, or runs an earlier release",
+    404: "it is no gateway",
 }
 
 

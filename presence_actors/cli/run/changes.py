@@ -91,7 +91,7 @@ def restart(
         )
     over_ms = parse_span("--over", over)
     cluster = attach(given.zone, given.address)
-    running = cluster.settings()
+    running = cluster.settings_to_restart()
     if given.values.keys() & {"workers", "gateways"} and "nodes" not in given.values:
         counts = {name: Value(getattr(running.config, name)) for name in ("workers", "gateways")}
         given = dataclasses.replace(given, values=counts | given.values)

@@ -29,7 +29,7 @@ def test_an_unrelated_process_with_the_recorded_id_is_not_killed(tmp_path: Path)
     try:
         assert unrelated.stdout is not None
         unrelated.stdout.readline()
-        ray = LocalRay("127.0.0.1:1", unrelated.pid, str(folder))
+        ray = LocalRay("127.0.0.1:1", unrelated.pid, str(folder / "ray"))
         assert not local_ray.is_running(ray)
         assert local_ray.processes_of(ray) == []
         local_ray.stop(ray)

@@ -53,7 +53,7 @@ class App:
         if body["type"] == Gone.type:
             self.fired.add(data["id"])
             return web.Response()
-        is_certain = data.get("certain", False)  # 0.2.0 does not say.
+        is_certain = data["certain"]
         self.webhooks.setdefault((data["user"], data["status"], is_certain), time.monotonic())
         return web.Response()
 

@@ -30,7 +30,7 @@ from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.hosts import Laptop, Server, steps
 from tests.integration.machines.zone import WEBHOOK_PORT
 from tests.integration.nginx import self_signed
-from tests.packages import source_of
+from tests.packages import RELEASE, source_of
 from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(1_800)]
@@ -195,14 +195,14 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         assert "wss://presence.example" in checked
         assert "alice is offline" in checked
 
-        # Back to 0.2.0. All clients have the laptop's address, as behind a proxy.
-        source_of("91bcf197", laptop.clone)
+        # Back to the last release. All clients have the laptop's address, as behind a proxy.
+        source_of(RELEASE, laptop.clone)
         laptop.run("source/deploy/pack")
         server.run("mv presence.tar new.tar")
         shutil.copy(laptop.clone / "source/build/release/presence.tar", server.machine.disk)
         ready = start.splitlines()[-1]
         server.run(f"sed -i 's|^proxy = .|&\"{address}/32\", |' {toml}")
-        assert "is 0.2.0-" in server.run(*section("Upgrade"), ready, "mv new.tar presence.tar")
+        assert "is 0.5.0-" in server.run(*section("Upgrade"), ready, "mv new.tar presence.tar")
 
         be_browsers(monkeypatch, server.machine.address, certificate)
         events = {

@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import sys
-from datetime import timedelta
 from pathlib import Path
 from urllib.request import urlretrieve
 
@@ -105,26 +104,6 @@ def test_a_copy_of_the_served_client_needs_no_other_file(js_package: None, tmp_p
     with Server(token_key=TOKEN_KEY) as server:
         urlretrieve(f"{server.http_url}/v1/presence.js", tmp_path / "copy.mjs")  # noqa: S310
         assert _play(tmp_path / "copy.mjs", server.url) == "ok"
-
-
-@pytest.mark.long
-def test_client_and_gateway_work_with_a_release_before_0_2(
-    js_package: None, tmp_path: Path
-) -> None:
-    _run("git", "archive", "-o", tmp_path / "old.tar", "4975b3ee", folder=ROOT)
-    _run("tar", "xf", "old.tar", folder=tmp_path)
-    with Server(token_key=TOKEN_KEY) as server:
-        server.backend.set_activity("ann", "push", {}, until=timedelta(hours=1), offline=True)
-        assert _play(tmp_path / "js/presence.js", server.url) == "ok"
-    # That release has no `presence serve`. These gateways run until their input closes.
-    command = [sys.executable, "-m", "tests.integration.small_cluster", TOKEN_KEY]
-    pipe = subprocess.PIPE
-    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
-        errors = _play(JS_FOLDER / "presence.js", json.loads(old.stdout.readline())[0])
-    assert errors.splitlines() == [
-        "this gateway's release does not tell a user's own intent; upgrade it",
-        "this gateway's release has no activities; upgrade it",
-    ]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The kit for TypeScript backends: the shared cases, a page's bundle, and the last release."""
+"""The kit for TypeScript backends: the shared cases, and a page's bundle."""
 
 import json
 import re
@@ -12,7 +12,6 @@ from tests.integration.node.conftest import JS_FOLDER
 from tests.integration.node.stock_client import FOLDER
 from tests.integration.node.test_js_package import _run
 from tests.kit_cases import CASES, case_of, judge_all
-from tests.packages import source_of
 from tests.project_files import ROOT, text_of
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
@@ -60,12 +59,6 @@ def test_the_examples_of_the_manual_compile_in_strict_typescript(app):
 def test_thousands_of_calls_at_once_all_succeed(js_package):
     output = _run("node", "--test-name-pattern=5,000", "test/server.test.mjs", LONG="1")
     assert "# pass 1\n" in output
-
-
-@pytest.mark.long
-def test_the_kit_works_with_the_gateway_of_0_2_0(js_package, tmp_path):
-    older = str(source_of("91bcf197", tmp_path))
-    _run("node", "test/server.test.mjs", PYTHONPATH=older, PRESENCE_IS_OLDER="1")
 
 
 _WITH_GENERATED_TYPES = """

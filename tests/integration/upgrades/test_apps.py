@@ -1,4 +1,4 @@
-"""Apps of 0.2.0 and 0.3.0 work with this service, and apps of this release with theirs."""
+"""Apps of the last release work with this service, and apps of this release with its service."""
 
 import base64
 import contextlib
@@ -14,21 +14,19 @@ from presence_actors.backend import Backend
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.node.conftest import JS_FOLDER, TOKEN_KEY, js_package  # noqa: F401
 from tests.integration.serving import serving
-from tests.packages import RELEASES, source_of
+from tests.packages import RELEASE, source_of
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets, pytest.mark.long]
 
 KEYS = [TOKEN_KEY.decode(), "whsec_" + base64.b64encode(TOKEN_KEY).decode()]
 APP_S = 120
-#: Its service lacks calls and confirmations that `whole_app.py` otherwise expects.
-RELEASE_0_2 = RELEASES[2]
 
 
-@pytest.fixture(scope="module", params=RELEASES[2:])
-def sources(request, tmp_path_factory):
-    old = source_of(request.param, tmp_path_factory.mktemp("old"))
-    return {"old": old, "new": ROOT, "commit": request.param}
+@pytest.fixture(scope="module")
+def sources(tmp_path_factory):
+    old = source_of(RELEASE, tmp_path_factory.mktemp("old"))
+    return {"old": old, "new": ROOT}
 
 
 @contextlib.contextmanager
@@ -62,8 +60,7 @@ def run(command, source, served):
 def test_a_python_app_works_with_the_other_service(library, release, sources, tmp_path):
     program = Path(__file__).with_name("whole_app.py")
     with service(sources[release], tmp_path) as (served, arguments):
-        age = release if sources["commit"] == RELEASE_0_2 else "new"
-        lines = run([sys.executable, program, age, *arguments], sources[library], served)
+        lines = run([sys.executable, program, *arguments], sources[library], served)
     assert lines == ["cut", "heal", "ok"]
 
 
@@ -78,10 +75,11 @@ def test_a_javascript_client_works_with_the_other_service(library, release, sour
 
 @pytest.mark.node
 @pytest.mark.usefixtures("js_package")
-@pytest.mark.parametrize("sources", [RELEASE_0_2], indirect=True)
-def test_the_typescript_kit_and_the_hooks_work_with_the_old_service(sources, tmp_path):
-    with service(sources["old"], tmp_path) as (served, arguments):
-        lines = run(["node", "test/whole-app.mjs", *arguments], JS_FOLDER, served)
+@pytest.mark.parametrize(("library", "release"), [("old", "new"), ("new", "old")])
+def test_a_typescript_app_works_with_the_other_service(library, release, sources, tmp_path):
+    command = ["node", "test/whole-app.mjs", sources[library] / "js"]
+    with service(sources[release], tmp_path) as (served, arguments):
+        lines = run([*command, *arguments], JS_FOLDER, served)
     assert lines == ["cut", "heal", "ok"]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from presence_actors import __version__
-from tests.packages import RELEASES, build, source_of
+from tests.packages import RELEASE, build, source_of
 from tests.project_files import ROOT
 
 pytestmark = pytest.mark.long
@@ -44,10 +44,9 @@ def whole(tmp_path_factory) -> Path:
     return build(ROOT, tmp_path_factory.mktemp("whole"))
 
 
-@pytest.mark.parametrize("commit", RELEASES)
-def test_pip_upgrades_an_earlier_release_and_leaves_none_of_its_modules(commit, whole, tmp_path):
+def test_pip_upgrades_the_last_release_and_leaves_none_of_its_modules(whole, tmp_path):
     app = Environment(tmp_path / "venv")
-    app.install(build(source_of(commit, tmp_path), tmp_path))
+    app.install(build(source_of(RELEASE, tmp_path), tmp_path))
     app.install("-U", "--find-links", whole.parent, "presence-actors")
     assert app.run("bin/presence", "--version") == f"presence-actors {__version__}\n"
     with zipfile.ZipFile(whole) as wheel:

@@ -1,81 +1,39 @@
-"""The real code of earlier releases is upgraded to this one, and is linked with it."""
+"""The real code of the last release is upgraded to this one, and is linked with it."""
 
 import contextlib
 import os
 import re
-import shutil
 import subprocess
 import sys
-import sysconfig
 import time
-import venv
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
-import psutil
 import pytest
 
-from presence_actors import Leave, Message, RemoteProtocolError, Update
+from presence_actors import Leave, Message, Update
 from presence_actors.backend import Backend
 from presence_actors.client.blocking import PresenceClient, connect
-from presence_actors.edge.driver import arrivals
-from presence_actors.edge.driver.admission import AdmissionGate
 from presence_actors.embedded import Server
 from presence_actors.signing.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.crowd import Crowd
 from tests.integration.receiver import WebhookReceiver
-from tests.packages import RELEASES, build, source_of
+from tests.integration.upgrades.installation import COMMAND_S, Installation
+from tests.packages import RELEASE, RELEASE_0_4, source_of
 from tests.project_files import ROOT
 
-pytestmark = [pytest.mark.ray, pytest.mark.long]
+pytestmark = [pytest.mark.ray, pytest.mark.slow]
 
 KEY = b"thirty-two bytes that guard none"
 ACTORS = ["NodeActor", "NodeActor", "SupervisorActor"]
 INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range(16)}
-COMMAND_S = 240
 PROFILE, GAME, PUSH = {"role": "mod"}, {"text": "chess"}, {"on": "mobile"}
 KIM = ("late", ["mobile"])
 ROLL = "restart --rolling --over 1s"
-#: These have no profiles and no activities, and a shorter default of `unreachable_ms_max`.
-BEFORE_0_2 = RELEASES[:2]
-
-
-class Installation:
-    """A project's wheel in an environment of its own, with the dependencies of the tests."""
-
-    def __init__(self, project: Path, folder: Path, commit: str | None = None) -> None:
-        self.project, self.commit = project, commit
-        venv.create(folder, symlinks=True)
-        self._python, self._importers = folder / "bin/python", folder / "importers"
-        packages = next(folder.glob("lib/*/site-packages"))
-        (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-        shutil.unpack_archive(build(project, folder), packages, "zip")
-        # The only change to the code: each process that imports it leaves its id.
-        self._importers.mkdir()
-        with (packages / "presence_actors/__init__.py").open("a") as file:
-            file.write(f"import os; open('{self._importers}/%d' % os.getpid(), 'w').close()\n")
-
-    def actors(self) -> list[str]:
-        """Return the classes of the live actors that have imported this code."""
-        titles = []
-        for path in self._importers.iterdir():
-            with contextlib.suppress(psutil.NoSuchProcess):
-                titles += psutil.Process(int(path.name)).cmdline()[:1]
-        return sorted(re.findall(r"ray::(\w+Actor)", " ".join(titles)))
-
-    def run(self, home: Path, command: str) -> None:
-        """Run `presence` outside any checkout. It must succeed."""
-        subprocess.run(
-            [self._python, "-m", "presence_actors.cli", *command.split()],
-            cwd=home,
-            env={**os.environ, "PRESENCE_STATE_DIR": str(home / "states"), "PYTHONPATH": ""},
-            timeout=COMMAND_S,
-            check=True,
-        )
 
 
 @pytest.fixture(scope="module")
@@ -83,10 +41,10 @@ def new(tmp_path_factory) -> Installation:
     return Installation(ROOT, tmp_path_factory.mktemp("new"))
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def old(request, tmp_path_factory) -> Installation:
+@pytest.fixture(scope="module")
+def old(tmp_path_factory) -> Installation:
     folder = tmp_path_factory.mktemp("old")
-    return Installation(source_of(request.param, folder), folder / "venv", request.param)
+    return Installation(source_of(RELEASE, folder), folder / "venv")
 
 
 @pytest.fixture
@@ -146,7 +104,7 @@ def store_activities(urls: list[str]) -> None:
 
 
 def store_times_of_commands(urls: list[str]) -> None:
-    """Store each kind of row to which this release adds a time. Kim then has the text `late`."""
+    """Store each kind of row that has the time of its command. Kim then has the text `late`."""
     with Backend(urls, key=KEY) as backend:
         backend.block("kim", "max")
         backend.unblock("kim", "max", "never blocked")
@@ -193,7 +151,7 @@ def player(urls: list[str]) -> Iterator[PresenceClient]:
 
 
 def go_back(old: Installation, home: Path, urls: list[str]) -> None:
-    """Roll back under a player, who must lose only what the old release lacks."""
+    """Roll back under a player, who must lose nothing."""
     with player(urls), client(urls, "eve") as eve:
         room, watch = eve.join("club"), eve.watch(["bob"])
 
@@ -205,8 +163,7 @@ def go_back(old: Installation, home: Path, urls: list[str]) -> None:
         until(lambda: shown() == playing, within_s=5, what="bob plays")
         events = eve.events()
         old.run(home, ROLL)
-        kept = ([{}], [("online", {})]) if old.commit in BEFORE_0_2 else playing
-        until(lambda: shown() == kept, within_s=5, what="bob stays")
+        until(lambda: shown() == playing, within_s=5, what="bob stays")
         room.update(is_last=True)
         while not (isinstance(event := events.get(timeout_s=5), Update) and event.entry.meta):
             assert not isinstance(event, Leave)
@@ -219,16 +176,24 @@ def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home
     with Crowd(urls, KEY).running() as crowd:
         assert (old.actors(), new.actors()) == (ACTORS, [])
         assert crowd.check() == 0
-        new.run(home, f"{ROLL} --unset unreachable_ms_max" if old.commit in BEFORE_0_2 else ROLL)
+        new.run(home, ROLL)
         assert (old.actors(), new.actors()) == ([], ACTORS)
         assert 1 <= crowd.check() <= 2
         assert_intents_apply(urls)
         assert crowd.check() == 0
+
+
+@pytest.mark.long
+def test_an_upgrade_is_taken_back_and_the_files_then_open_in_this_release(old, new, home) -> None:
+    urls = up(old, home)
+    store_intents(urls)
+    with Crowd(urls, KEY).running() as crowd:
+        new.run(home, ROLL)
+        assert 1 <= crowd.check() <= 2
         store_activities(urls)
-        if old.commit != RELEASES[0]:
-            go_back(old, home, urls)
-            assert (old.actors(), new.actors()) == (ACTORS, [])
-            assert 1 <= crowd.check() <= 2
+        go_back(old, home, urls)
+        assert (old.actors(), new.actors()) == (ACTORS, [])
+        assert 1 <= crowd.check() <= 2
         with Backend(urls, key=KEY) as backend:
             backend.forget("zoe")
             until(lambda: backend.forgotten("zoe").done, within_s=30, what="zoe is erased")
@@ -243,7 +208,26 @@ def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home
         assert backend.blocked("ann") == ["eve"]
 
 
-@pytest.mark.parametrize("old", RELEASES[-1:], indirect=True)
+@pytest.mark.long
+def test_a_cluster_of_0_4_is_refused_untouched_and_upgrades_by_a_stop(new, home, capfd) -> None:
+    """It speaks the peer protocol of 0.5.0, so its links would not refuse."""
+    (folder := home / "0.4.0").mkdir()
+    earlier = Installation(source_of(RELEASE_0_4, folder), folder / "venv")
+    urls = up(earlier, home)
+    store_intents(urls)
+    state = (home / "states/a/state.json").read_bytes()
+    with Crowd(urls, KEY).running() as crowd:
+        with pytest.raises(subprocess.CalledProcessError):
+            new.run(home, ROLL)
+        assert re.search(r"runs release 0\.4\.0.*#come-from-050", capfd.readouterr().err, re.DOTALL)
+        assert (earlier.actors(), new.actors(), crowd.check()) == (ACTORS, [], 0)
+    assert (home / "states/a/state.json").read_bytes() == state
+    new.run(home, "down")
+    assert earlier.actors() == []
+    assert_intents_apply(up(new, home))
+
+
+@pytest.mark.long
 def test_an_upgraded_cluster_becomes_a_pool_and_clients_notice_nothing(old, new, home) -> None:
     port = first_of_free_ports(4)
     common = f"--port {port + 1} --shards 4 --metrics-port 0 --jwt-key-file key"
@@ -259,7 +243,8 @@ def test_an_upgraded_cluster_becomes_a_pool_and_clients_notice_nothing(old, new,
         assert_intents_apply([f"ws://127.0.0.1:{port}"])
 
 
-def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, home) -> None:
+@pytest.mark.long
+def test_a_zone_of_the_last_release_shares_its_users_with_a_new_one(old, new, home) -> None:
     port = first_of_free_ports(1)
     first = up(old, home, f"--link-port {port}", nodes=1)
     store_intents(first)
@@ -276,8 +261,7 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
 
         until(lambda: numbers() == [0] * 4, within_s=5, what="both see both")
         shown = {"ann": {"push": PUSH}, "bob": {"game": GAME}}
-        lacking = {"ann": {}, "bob": {}}
-        assert_activities(first, "eve", **(lacking if old.commit in BEFORE_0_2 else shown))
+        assert_activities(first, "eve", **shown)
         assert_activities(second, "eve", **shown)
         events = [one.events() for one in (alice, bob)]
         assert_intents_apply(second)
@@ -289,51 +273,11 @@ def test_a_zone_of_an_earlier_release_shares_its_users_with_a_new_one(old, new, 
                 assert not isinstance(event, Leave)
 
 
-@pytest.mark.parametrize("old", RELEASES[3:], indirect=True)
-def test_a_seat_holds_beside_an_old_zone_which_shows_no_invisible_player(old, new, home) -> None:
-    """That zone stores the trigger and the kept entry. Then it is upgraded under them."""
-    (home / "hook").touch(mode=0o600)
-    (home / "hook").write_bytes(KEY)
-    port = first_of_free_ports(2)
-    with WebhookReceiver(KEY).in_thread() as app:
-        hook = f"--webhook {app.url} --webhook-key-file hook"
-        first = up(old, home, f"--link-port {port} {hook}")
-        second = up(new, home, f"--zone b --join 127.0.0.1:{port} {hook}", nodes=1)
-
-        def freed() -> list[str]:
-            return [data["id"] for _, _, data in app.requests if "id" in data]
-
-        with (
-            Backend(second, key=KEY) as backend,
-            Backend(first, key=KEY) as earlier,
-            connect(second, mint("eve", key=KEY, keep=["table"])) as eve,
-            client(first, "ann") as ann,
-        ):
-            eve.set_intent("invisible")
-            table, watched, events = eve.join("table"), ann.join("table"), ann.events()
-            backend.when_gone("seat", user="eve", room="table", after_s=4)
-            backend.when_gone("never came", user="bob", room="table", after_s=6)
-            until(lambda: freed() == ["never came"], within_s=30, what="only bob's seat is freed")
-            assert (
-                [*earlier.room("table").who()] == [one.user for one in earlier.online()] == ["ann"]
-            )
-            new.run(home, f"{ROLL} --zone a")
-            earlier.when_gone("hers", user="ann", room="table", after_s=4)
-            watched.update(is_last=True)
-            while not isinstance(event := events.get(timeout_s=30), Update):
-                assert "eve" not in repr(event)
-            assert freed() == ["never came"]
-            table.leave()
-            watched.leave()
-            until(lambda: len(freed()) == 3, within_s=100, what="both seats are freed")
-            assert sorted(freed()) == ["hers", "never came", "seat"]
-
-
-@pytest.mark.parametrize("old", RELEASES[4:], indirect=True)
+@pytest.mark.long
 def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_nowhere(
     old, new, home
 ) -> None:
-    """Eve is at a new gateway, and fay at an old one, which shows neither until its upgrade."""
+    """Eve is at a new gateway, and fay at an old one, whose zone is then upgraded."""
     (home / "hook").touch(mode=0o600)
     (home / "hook").write_bytes(KEY)
     port, players = first_of_free_ports(2), ["eve", "fay"]
@@ -378,7 +322,7 @@ def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_
             backend.when_gone(user, user=user, room="table", after_s=4)
         earlier.when_gone("never came", user="bob", room="table", after_s=6)
         until(lambda: "never came" in freed(), within_s=60, what="bob's seat is freed")
-        assert (freed(), seated()) == (["never came"], [[], ["eve"]])
+        assert (freed(), seated()) == (["never came"], [players] * 2)
         assert_no_leak()
         for urls, lobby in zip((first, second), lobbies, strict=True):
             with client(urls, "bob") as bob:
@@ -397,7 +341,7 @@ def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_
         assert sorted(freed()) == [*players, "never came"]
 
 
-@pytest.mark.parametrize("old", RELEASES[4:], indirect=True)
+@pytest.mark.long
 def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home) -> None:
     (home / "hook").touch(mode=0o600)
     (home / "hook").write_bytes(KEY)
@@ -422,37 +366,12 @@ def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home)
     assert min(posted_at[user] - left_at[user] for user in users) >= after_s
 
 
+@pytest.mark.long
 def test_the_old_examples_run_with_either_python_client_against_this_gateway(old):
     examples = [old.project / "examples" / name for name in ("many_devices.py", "show_typing.py")]
     with Server(token_key=None) as server:
         for source in (old.project, ROOT):
             environment = {**os.environ, "PYTHONPATH": str(source)}
-            for example in examples[: 1 + examples[1].exists()]:  # 0.1.0 has no messages.
+            for example in examples:
                 command = [sys.executable, example, server.url]
                 subprocess.run(command, env=environment, timeout=COMMAND_S, check=True)
-
-
-def test_an_old_client_returns_after_its_handshake_was_turned_away(old, monkeypatch):
-    monkeypatch.setattr(arrivals, "_HANDSHAKE_S_MAX", 0)
-    holds = [True]
-    monkeypatch.setattr(AdmissionGate, "is_saturated", lambda _self: holds and holds.pop())
-    with Server(token_key=None) as server:
-        command = [sys.executable, old.project / "examples/many_devices.py", server.url]
-        environment = {**os.environ, "PYTHONPATH": str(old.project)}
-        subprocess.run(command, env=environment, timeout=COMMAND_S, check=True)
-    assert not holds
-
-
-@pytest.mark.parametrize("old", BEFORE_0_2[-1:], indirect=True)
-def test_at_an_old_gateway_only_the_new_calls_of_the_python_client_fail(old, home):
-    with client(up(old, home, nodes=1), "alice") as alice:
-        for call in (alice.intents, lambda: alice.update_intent(text="lunch")):
-            with pytest.raises(RemoteProtocolError, match="own intent; upgrade it"):
-                call()
-        alice.set_intent("dnd")
-        room = alice.join("lobby")
-        room.listen()
-        room.send("wave", echo=True)
-        while not isinstance(event := room.stream.get(COMMAND_S), Message):
-            pass
-        assert (event.user, event.ref, alice.intent) == ("alice", None, None)

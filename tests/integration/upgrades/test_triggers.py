@@ -1,4 +1,4 @@
-"""Armed triggers pass through the real code of earlier releases, in `presence serve`."""
+"""Triggers that the real code of earlier releases has stored are armed in this one."""
 
 import contextlib
 import subprocess
@@ -13,7 +13,7 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.receiver import WebhookReceiver
 from tests.integration.serving import serving
-from tests.packages import RELEASES, source_of
+from tests.packages import RELEASE_0_3, RELEASE_0_4, source_of
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets, pytest.mark.long]
@@ -67,7 +67,7 @@ def visit(url: str, user: str) -> float:
 
 
 def test_a_restart_keeps_her_leave_and_a_spell_under_0_4_begins_the_count_anew(machine, tmp_path):
-    old, quick = source_of(RELEASES[4], tmp_path), "--times=quick"
+    old, quick = source_of(RELEASE_0_4, tmp_path), "--times=quick"
     with machine.serving(old, quick) as (url, backend):
         backend.when_gone("stored by 0.4.0", user="ann", room="table", after_s=AFTER_S)
     with machine.serving(ROOT, quick) as (url, backend):
@@ -91,7 +91,7 @@ def test_a_restart_keeps_her_leave_and_a_spell_under_0_4_begins_the_count_anew(m
 
 
 def test_triggers_that_0_3_has_restored_are_armed_after_the_upgrade(machine, tmp_path):
-    old, names = source_of(RELEASES[3], tmp_path), [f"seat-{index:02}" for index in range(24)]
+    old, names = source_of(RELEASE_0_3, tmp_path), [f"seat-{index:02}" for index in range(24)]
     with machine.serving(ROOT) as (_, backend):
         for name in names:
             backend.when_gone(name, user=name, room=f"table-{name}", after_s=3_600)

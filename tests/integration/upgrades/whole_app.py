@@ -1,28 +1,24 @@
-"""An app that uses all of the kit and much of the client of 0.2.0, for `test_apps.py`.
+"""An app that uses much of the kit and the client, for `test_apps.py`.
 
-It runs with the library of its working folder. Its arguments are the release of the service, the
-key of tokens, that of webhooks, the port for those, and the URLs of two nodes. It prints `cut` and
-`heal` for the service, and `ok` at its end.
+It runs with the library of its working folder. Its arguments are the key of tokens, that of
+webhooks, the port for those, and the URLs of two nodes. It prints `cut` and `heal` for the service,
+and `ok` at its end.
 """
 
 import queue
-import re
 import sys
 import threading
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-import pytest
-
 import presence_actors
 from presence_actors import Message, Status
-from presence_actors.backend import Backend, RequestRefused
+from presence_actors.backend import Backend
 from presence_actors.client.blocking import connect
 
 WAIT_S = 30
 HOUR = timedelta(hours=1)
-IS_OLD = presence_actors.__version__ == "0.2.0"
 
 
 def first(events, holds):
@@ -40,6 +36,9 @@ def use_the_kit(backend):
     assert backend.intent("ann").text == "lunch"
     assert [entry.profile for entry in backend.room("x").who()["ann"]] == [{"name": "Ann"}]
     assert [one.user for one in backend.online()] == ["ann"]
+    assert [one.room for one in backend.rooms(prefix="x")] == ["x"]
+    backend.when_gone("seat", user="ann", room="x", after_s=60)
+    assert backend.cancel_when_gone("seat", user="ann", room="x")
     assert backend.count_online().count == 1
     assert backend.explain("ann")
     backend.clear_activity("ann", "call")
@@ -56,15 +55,6 @@ def use_the_kit(backend):
     backend.revoke_token("t", until=HOUR)
     backend.forget("ann")
     assert backend.forgotten("ann") is not None
-
-
-def miss_the_new_calls(backend):
-    for route, call in {
-        "/v1/rooms": lambda: [*backend.rooms(prefix="x")],
-        "/v1/topics": lambda: backend.read_rooms(["x", "y"]),
-    }.items():
-        with pytest.raises(RequestRefused, match=f"{route}.*release has this route"):
-            call()
 
 
 def use_the_client(backend, urls, encoding):
@@ -85,15 +75,6 @@ def use_the_client(backend, urls, encoding):
             watch.stream.get(WAIT_S)
 
 
-def receiver_of_the_manual(key):
-    """Return the function `take` of the manual in the working folder."""
-    page = Path("docs/http-api.md").read_text()
-    (code,) = re.findall(r"```python\n(from standardwebhooks.*?)```", page, re.DOTALL)
-    names = {"KEY": key}
-    exec(code, names)  # noqa: S102
-    return names["take"]
-
-
 def receive_webhooks(port):
     """Return an iterator over the headers and bodies of the requests to a port."""
     requests = queue.Queue()
@@ -110,17 +91,12 @@ def receive_webhooks(port):
     return iter(lambda: requests.get(timeout=WAIT_S), None)
 
 
-def follow_a_leave_during_a_cut(backend, url, requests, take, *, is_confirmed):
-    taken = []
-
+def follow_a_leave_during_a_cut(backend, url, requests):
     def webhook(status, *, certain):
         for headers, body in requests:
-            change = backend.verify_webhook(headers, body)
-            assert IS_OLD or change.certain == (change.as_of is None)
-            if change.user == "gus":
-                taken.extend(one["status"] for one in [take(headers, body)] if one)
-                if (change.status, change.as_of is None) == (status, certain):
-                    return
+            change = backend.read_webhook(headers, body)
+            if (change.user, change.status, change.certain) == ("gus", status, certain):
+                return
 
     def shown(user, status, *, certain):
         wanted = (user, status, certain)
@@ -138,21 +114,17 @@ def follow_a_leave_during_a_cut(backend, url, requests, take, *, is_confirmed):
     webhook("offline", certain=False)
     print("heal", flush=True)  # noqa: T201
     shown("gus", "offline", certain=True)
-    if is_confirmed:
-        webhook("offline", certain=True)
-    assert not IS_OLD or taken == ["online", "offline"]
+    webhook("offline", certain=True)
 
 
-def main(release, key, webhook_key, port, *urls):
+def main(key, webhook_key, port, *urls):
     assert Path(presence_actors.__file__).is_relative_to(Path.cwd())
-    requests, take = receive_webhooks(int(port)), receiver_of_the_manual(webhook_key)
+    requests = receive_webhooks(int(port))
     with Backend(urls[0], key=key, webhook_key=webhook_key) as backend:
         use_the_kit(backend)
-        if release == "old":
-            miss_the_new_calls(backend)
         for encoding in ("json", "msgpack"):
             use_the_client(backend, urls, encoding)
-        follow_a_leave_during_a_cut(backend, urls[0], requests, take, is_confirmed=release == "new")
+        follow_a_leave_during_a_cut(backend, urls[0], requests)
     print("ok")  # noqa: T201
 
 

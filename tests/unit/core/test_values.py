@@ -43,7 +43,7 @@ def test_equal_values_have_equal_bytes() -> None:
     assert encode_value(first) == encode_value(second)
 
 
-def test_only_ephemeral_values_differ_from_those_of_earlier_releases() -> None:
+def test_only_an_ephemeral_value_encodes_that_flag() -> None:
     """A decoder skips the elements that follow its last field."""
     for value, fields in (
         (EntryValue(1, "web", {}), [1, "web", {}]),

@@ -1,8 +1,5 @@
 """The format of the cluster secret, and the handshake during its change."""
 
-import hashlib
-
-import msgspec
 import pytest
 
 from presence_actors.actors.local.state_folder import parse_secret
@@ -33,7 +30,7 @@ def proved(prover: ClusterSecret, reader: ClusterSecret) -> tuple[str, ...]:
 
 @pytest.mark.parametrize("value", [FIRST, b"a phrase\nof two lines", bytes(range(32))])
 def test_a_single_value_hashes_and_authenticates_unchanged(value: bytes) -> None:
-    """Zones of earlier releases use the value in that way."""
+    """Zones that have never changed their secret use the value in that way."""
     secret = ClusterSecret.decode(value)
     assert (secret.hashing, secret.keys, secret.encode()) == (value, (value,), value)
 
@@ -90,12 +87,3 @@ def test_s_secrets_a_dropped_secret_and_other_hashes_open_no_link(other: Cluster
     for pair in ((AFTER, other), (other, AFTER)):
         with pytest.raises(RemoteProtocolError, match="does not know the cluster's secret"):
             proved(*pair)
-
-
-def test_a_release_that_reads_one_hmac_gets_that_of_the_old_secret() -> None:
-    before, during = identity_of("a/w0/01", BEFORE), identity_of("a/w0/01", DURING)
-    theirs = msgspec.structs.replace(identity_of("b/w0/01", BEFORE).hello(NONCE), proofs_max=1)
-    hellos = {"dialer": during.hello(NONCE), "listener": theirs}
-    proof = during.proof(Side.DIALER, **hellos)
-    assert proof == before.proof(Side.DIALER, **hellos)
-    assert len(proof) == hashlib.sha256().digest_size

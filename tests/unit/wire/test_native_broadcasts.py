@@ -48,10 +48,9 @@ def test_a_payload_is_measured_as_json() -> None:
         native_msgpack.decode_client(msgpack.packb({**SAY, "payload": "\x00" * 20_000}))
 
 
-def test_s_invis_the_broadcast_of_an_older_release_names_no_sender() -> None:
-    """Its gateway did not check whether the user is invisible."""
-    older = msgpack.packb([LOBBY, "e", b"9007199254740993", False, "alice", b""])
-    frame = message_frame(msgspec.msgpack.decode(older, type=Said))
+def test_s_invis_a_broadcast_names_its_sender_only_if_it_says_so() -> None:
+    unnamed = msgpack.packb([LOBBY, "e", b"9007199254740993", False, "alice", b""])
+    frame = message_frame(msgspec.msgpack.decode(unnamed, type=Said))
     assert frame == MessageFrame(topic="room:lobby", event="e", payload=2**53 + 1)
 
 

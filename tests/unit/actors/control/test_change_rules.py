@@ -7,6 +7,7 @@ from presence_actors.actors.control.change_rules import (
     require_coexistence,
     require_same_tokens,
     require_stand_ins,
+    require_upgradable,
 )
 from presence_actors.actors.control.sizes import resized
 from presence_actors.actors.directory import Directory, GatewayEntry, WorkerEntry
@@ -114,3 +115,11 @@ def test_only_what_a_running_process_cannot_follow_makes_a_new_generation() -> N
     ]
     assert {*map(generation_of, same)} == {generation_of(OPEN)}
     assert len({*map(generation_of, other)}) == len(other)
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.4.0", "0.5.0.dev0"])
+def test_a_process_of_a_release_before_0_5_allows_no_rolling_restart(version: str) -> None:
+    later = [replace(OPEN, release=Release(version=one)) for one in ("0.5.0", "0.10.0", "1.0.0")]
+    require_upgradable(later)
+    with pytest.raises(UsageError, match=f"release {version}, .*presence down.*#come-from-050"):
+        require_upgradable([*later, replace(OPEN, release=Release(version=version))])

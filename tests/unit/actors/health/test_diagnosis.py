@@ -40,14 +40,6 @@ def test_a_healthy_zone_has_no_trouble_and_survives_json(options) -> None:
     assert decode_survey(msgspec.json.encode(survey)) == survey
 
 
-def test_seats_of_an_earlier_release_need_no_signals() -> None:
-    zone = Zone()
-    for name in zone.names:
-        zone.change(name, signals=None)
-    zone.silence("a/w1", "a/g1", trouble=LATE)
-    assert "has ended or hangs" in only(zone, "process_silent node-1")
-
-
 @pytest.mark.parametrize(
     ("trouble", "cause"),
     [

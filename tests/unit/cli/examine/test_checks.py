@@ -150,7 +150,7 @@ def test_a_gateway_that_is_nearly_full_gets_a_warning() -> None:
     assert only_finding(zone).startswith("warning limits gateway-0 has 60000 of 65336")
 
 
-def test_an_earlier_release_here_or_in_another_zone_gets_a_warning() -> None:
+def test_unknown_versions_or_an_older_protocol_in_another_zone_get_a_warning() -> None:
     zone = Zone(workers=2, gateways=1)
     zone.change("a/g0", signals=None)
     assert "unknown at gateway-0" in only_finding(zone)

@@ -278,16 +278,6 @@ def test_the_lease_follows_the_limit_of_doubt_unless_it_has_a_value_of_its_own()
         assert running.config.knobs.lease_ms == lease_ms
 
 
-@pytest.mark.parametrize(
-    ("line", "lease_ms"),
-    [("", 20_000), *((f"unreachable_ms_max = {ms}", ms) for ms in (300_000, 1_800_000))],
-)
-def test_a_cluster_of_an_earlier_release_keeps_its_lease_only_if_it_chose_one(line, lease_ms):
-    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(given(f"[knobs]\n{line}").settings()))
-    assert fields["config"]["knobs"].pop("lease_ms") == lease_ms
-    assert Settings.from_bytes(msgspec.msgpack.encode(fields)).config.knobs.lease_ms == lease_ms
-
-
 def test_unset_goes_back_to_the_default():
     running = given(USUAL, jwt_old_key_file="etc/old", idp_jwks="keys").settings()
     names = ["--jwt-old-key-file", "origin", "closed", "client-lease", "limits", "idp"]

@@ -94,6 +94,7 @@ def test_the_named_restart_leaves_no_difference(
     ordered: list[Settings] = []
     cluster = SimpleNamespace(
         settings=lambda: running,
+        settings_to_restart=lambda: running,
         config=running.config,
         restart_with=lambda wanted, **_: ordered.append(wanted),
     )

@@ -28,6 +28,7 @@ from presence_actors.core.messages import (
     Operations,
     PeerMessage,
     Position,
+    Roster,
 )
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.store import Interest, MergeResult, OriginResync, ShardStore
@@ -91,8 +92,14 @@ class Stage:
         #: Notifications sent to app servers.
         self.told: list[Notify] = []
         names = [name_of(node), *map(name_of, peers)]
-        self.happens(ClusterChanged([Worker(name, f"host of {name}") for name in names]))
+        self._workers = [Worker(name, f"host of {name}") for name in names]
+        self.happens(ClusterChanged(self._workers))
         self.ticks()
+
+    def learns_of_restart(self, successor: NodeId, *others: NodeId) -> None:
+        """Give the replica a roster on which these gateways run, and so no predecessor does."""
+        roster = Roster(dict.fromkeys((successor, *others), "machine"))
+        self.happens(ClusterChanged(self._workers, roster=roster))
 
     def happens(self, event: ReplicaEvent, *, wall: int | None = None) -> Said:
         """Handle one event at the current time, and return the messages sent."""

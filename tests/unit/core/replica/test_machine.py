@@ -456,6 +456,7 @@ def test_entries_of_a_restarted_gateway_end_after_its_grace_period() -> None:
     stage.hears(G1, attach(gateway=G1))
     stage.operates(entry(session="s2", resume=1, holder=G1), gateway=G1)
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
+    stage.learns_of_restart(G0_LATER, G1)
     until = KNOBS.gateway_lease_ms + KNOBS.lost_grace_ms
     stage.passes(until - KNOBS.gossip_idle_ms, beating=[G0_LATER, G1])
     assert not stage.ended(HOME)

@@ -417,16 +417,14 @@ def left_behind(*, first: bool = True, origin: NodeId = W0) -> Stage:
 
 #: When the clients of a gateway are overdue that is dead, or only silent, since instant 0.
 GRACE_ENDS = KNOBS.unreachable_after_ms + KNOBS.lost_grace_ms
-DOUBT_ENDS = KNOBS.unreachable_after_ms + KNOBS.unreachable_ms_max
+DOUBT_ENDS = KNOBS.unreachable_ms_max
 
 
-def hear_of(
-    stage: Stage, instant: int, *, gateway: NodeId = G0, silent_since: int | None = None
-) -> None:
+def hear_of(stage: Stage, instant: int, *, silent_since: int | None = None) -> None:
     """Advance the clock while W1 reports every 500 ms that a gateway beats or is silent."""
     since = None if silent_since is None else at(silent_since).wall
     while stage.at < instant:
-        report = GatewayReport(gateway, since, beat=1 + stage.at)
+        report = GatewayReport(G0, since, beat=1 + stage.at)
         stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
 
@@ -436,6 +434,7 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
     """Its client has had time to resume."""
     stage = left_behind()
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
+    stage.learns_of_restart(G0_LATER)
     stage.passes(GRACE_ENDS - 1, beating=[G0_LATER])
     assert not stage.ended(HOME)
     stage.passes(GRACE_ENDS + 2 * KNOBS.gossip_idle_ms, beating=[G0_LATER])
@@ -443,13 +442,6 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
     held = stage.entry(HOME)
     assert held is not None
     assert decode_end(held.value).reason == "gateway_lost"
-
-
-@pytest.mark.slow
-def test_a_newer_gateway_incarnation_counts_if_only_a_peer_reports_it() -> None:
-    stage = left_behind()
-    hear_of(stage, GRACE_ENDS + 2 * KNOBS.gossip_idle_ms, gateway=G0_LATER)
-    assert stage.ended(HOME)
 
 
 @pytest.mark.slow
@@ -491,6 +483,7 @@ def test_an_unsynced_replica_ends_no_orphans() -> None:
     """It does not know yet what was announced elsewhere."""
     stage = left_behind(first=False)
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
+    stage.learns_of_restart(G0_LATER)
     stage.passes(GRACE_ENDS + 5_000, beating=[G0_LATER])
     assert not stage.machine.is_ready
     assert not stage.ended(HOME)
@@ -508,6 +501,7 @@ def test_a_restarted_node_hides_no_session_and_its_user_was_last_seen_at_its_dea
         W1, gossip(HOME, receiver=W0_LATER, seen=VersionVector({HOME.origin: stamp(1_000)}))
     )
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
+    stage.learns_of_restart(G0_LATER)
     said = stage.passes(1_000 + GRACE_ENDS - 1, beating=[G0_LATER])
     assert not stage.ended(HOME)
     assert {one for body in bodies(said) if body.reach for one in body.reach.origins} == {W1}

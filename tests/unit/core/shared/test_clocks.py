@@ -46,7 +46,7 @@ def test_a_message_is_as_late_as_its_round_trip_whatever_the_wall_clocks_say():
     assert clocks.late_ms(SECOND) == 4_000
 
 
-def test_the_messages_of_a_release_without_timings_are_never_late():
+def test_a_message_without_a_timing_is_never_late():
     clocks = zone_of(2)
     clocks.correct(at(4_100))
     clocks.note(SECOND, None)
