@@ -237,7 +237,7 @@ bench: $(STAMP)  ## measure latency and cost on this machine, against Node with 
 bench-limits: $(STAMP)  ## load a server to each limit, and flood it beside another tenant (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_limits $(ARGS)
 
-bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
+bench-store: $(STAMP)  ## compare the map with a dict, loro and pycrdt (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)
 
 bench-online: $(STAMP)  ## list 19,000 online users, and measure how long clients wait meanwhile (ARGS="--quick")

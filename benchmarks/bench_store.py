@@ -1,4 +1,4 @@
-"""Compares the map with a dict of tuples and, if installed, with loro, pycrdt and Redis.
+"""Compares the map with a dict of tuples and, if installed, with loro and pycrdt.
 
 Measures CPU time on one core. Both sides of a ratio are measured in the same run, on the same rows.
 A figure is the median of several repeats after a warm-up, and a ratio is the baseline divided by
@@ -7,16 +7,14 @@ our figure.
 The dict merges by the same order, but has no indexes or log. The map is preallocated. The warm-up
 hides that a virtual machine makes the first use of memory slow; a deployment can meet that cost.
 
-The service never calls `renew_by_handle`, `write_local` or `expiry_scan`. The bulk figures and the
-memory are without the full keys and values that it keeps. Its everyday changes come a few rows at a
-time, so the `one_row` figures describe them better.
+The bulk figures and the memory are without the full keys and values that the service keeps. Its
+everyday changes come a few rows at a time, so the `one_row` figures describe them better.
 """
 
 import gc
 import importlib
 import importlib.util
 import os
-import socket
 import statistics
 import subprocess
 import sys
@@ -38,8 +36,6 @@ from benchmarks.store_load import (
     dict_apply,
     dict_blob,
     dict_missing,
-    dict_renew,
-    dict_run_out,
     dict_write,
     fill,
     key_bytes,
@@ -60,9 +56,7 @@ from crdt import (
 from crdt.table.indexes import KeyIndex
 from presence_actors.errors import UsageError
 from presence_actors.lab.bench.figures import Figure
-from presence_actors.lab.bench.meters import Processes
 from presence_actors.lab.bench.results import Skipped
-from presence_actors.lab.bench.systems import running_redis
 
 BATCH = 10_000
 MISSING = 1_000
@@ -108,10 +102,10 @@ class Bench:
         mine = median(ours, warm_up=self.warm_up)
         self.note(name, mine, "ns/row", median(theirs, warm_up=self.warm_up))
 
-    def keys(self, count: int) -> tuple[Any, Any]:
-        """Return `count` distinct random rows of our map, and their keys."""
+    def keys(self, count: int) -> Any:  # noqa: ANN401
+        """Return the keys of `count` distinct random rows of our map."""
         rows = self.load.rng.choice(self.n, count, replace=False) + 1
-        return rows, self.ours.columns.entries.table.keys_of(rows)
+        return self.ours.columns.entries.table.keys_of(rows)
 
     def bootstrap(self) -> None:
         """Measure loading a full state into an empty replica. This fills the map and the dict."""
@@ -130,51 +124,11 @@ class Bench:
             baselines.append(took / self.n)
         self.note("bootstrap", statistics.median(times), "ns/row", statistics.median(baselines))
 
-    def renew_by_handle(self) -> None:
-        """Measure 10,000 lease renewals: by handle with a generation check; in the dict, by key."""
-
-        def ours() -> float:
-            rows, _ = self.keys(BATCH)
-            handles = self.ours.columns.handles(rows)
-            return cpu_ns(lambda: self.ours.columns.renew(handles, 1 << 30)) / BATCH
-
-        def theirs() -> float:
-            keys = key_bytes(self.keys(BATCH)[1])
-            return cpu_ns(lambda: dict_renew(self.theirs, keys, 1 << 30)) / BATCH
-
-        self.compare("renew_by_handle", ours, theirs)
-
-    def write_local(self) -> None:
-        """Measure 10,000 status writes by key."""
-        statuses = np.full(BATCH, 2, dtype=np.uint8)
-
-        def ours() -> float:
-            _, keys = self.keys(BATCH)
-            first = Stamp(self.load.stamp + 1)
-            self.load.stamp += BATCH
-            columns = self.ours.columns
-            return (
-                cpu_ns(
-                    lambda: columns.write(
-                        columns.find(keys), statuses, origin=MINE, first_stamp=first
-                    )
-                )
-                / BATCH
-            )
-
-        def theirs() -> float:
-            keys = key_bytes(self.keys(BATCH)[1])
-            return cpu_ns(lambda: dict_write(self.theirs, keys, 2, self.load.stamp)) / BATCH
-
-        self.compare("write_local", ours, theirs)
-
     def batch(self) -> PackedRows:
         """Return 10,000 rows: 90% newer versions of stored entries, 5% new, 5% older versions."""
         load = self.load
-        newer = load.rows(
-            np.concatenate([self.keys(BATCH * 9 // 10)[1], load.new_keys(BATCH // 20)])
-        )
-        older = load.rows(self.keys(BATCH // 20)[1], older=True)
+        newer = load.rows(np.concatenate([self.keys(BATCH * 9 // 10), load.new_keys(BATCH // 20)]))
+        older = load.rows(self.keys(BATCH // 20), older=True)
         _, first = np.unique(
             np.concatenate([newer.keys[:, 1], older.keys[:, 1]]), return_index=True
         )
@@ -203,8 +157,7 @@ class Bench:
         wire = median(lambda: cpu_ns(deltas[0].encode)) + median(
             lambda: cpu_ns(lambda: PackedDelta.decode(encoded[0]))
         )
-        apply = self.ours.columns.apply_encoded
-        ours = [cpu_ns(partial(apply, blob, wall_ms=WALL_MS)) for blob in encoded]
+        ours = [cpu_ns(partial(fill, self.ours, [blob])) for blob in encoded]
         theirs = [cpu_ns(partial(dict_apply, self.theirs, self.seen, blob)) for blob in blobs]
         self.note(
             "apply_delta",
@@ -221,39 +174,22 @@ class Bench:
 
         def ours() -> float:
             seen, after = self.ours.vector, self.ours.log_position
-            rows, _ = self.keys(MISSING)
-            first = Stamp(self.load.stamp + 1)
-            self.load.stamp += MISSING
-            columns.write(rows, np.ones(MISSING, np.uint8), origin=MINE, first_stamp=first)
+            written = self.load.delta(self.load.rows(self.keys(MISSING)))
+            columns.apply(written, wall_ms=WALL_MS)
 
             def extract() -> bytes:
                 packed, _, _ = columns.missing(seen, after=after)
-                return PackedDelta(seen, columns.vector, packed, first).encode()
+                return PackedDelta(seen, columns.vector, packed, written.clock).encode()
 
             return cpu_ns(extract)
 
-        _, keys = self.keys(MISSING)
+        keys = self.keys(MISSING)
         seen = [self.load.stamp] * len(ORIGINS)
         dict_write(self.theirs, key_bytes(keys), 1, self.load.stamp + 1)
         theirs = statistics.median(
             cpu_ns(lambda: dict_missing(self.theirs, seen)) for _ in range(SCANS)
         )
         self.note("extract_missing_1k", median(ours, 31) / 1e3, "us", theirs / 1e3)
-
-    def expiry_scan(self) -> None:
-        """Measure a scan for expired leases that finds none."""
-        columns = self.ours.columns
-        rows = columns.entries.table.rows()
-        columns.renew(columns.handles(rows), 1 << 36)
-        theirs = statistics.median(
-            cpu_ns(lambda: dict_run_out(self.theirs, -1)) for _ in range(SCANS)
-        )
-        self.note(
-            "expiry_scan",
-            median(lambda: cpu_ns(lambda: columns.run_out(1000)), warm_up=SCANS) / 1e6,
-            "ms",
-            theirs / 1e6,
-        )
 
     def bytes_per_entry(self) -> None:
         """Measure the growth of resident memory, with a separate process for each store."""
@@ -323,11 +259,8 @@ class Bench:
         """Run all measurements."""
         steps = [
             self.bootstrap,
-            self.renew_by_handle,
-            self.write_local,
             self.apply_delta,
             self.extract_missing_1k,
-            self.expiry_scan,
             self.one_row,
             self.growth_pause,
             self.bytes_per_entry,
@@ -405,30 +338,6 @@ def pycrdt(context: RunContext) -> Iterator[Figure]:
     yield Figure("pycrdt_apply_one", entries, spent / len(blobs), "ns/row")
 
 
-def redis(context: RunContext) -> Iterator[Figure]:
-    """Measure the server's CPU time per pipelined EXPIRE, on 10,000 of its keys."""
-    entries = min(OTHERS_MAX, max(_sizes(context)))
-    with (
-        # Ten times the memory that the keys need.
-        running_redis(context.folder, "--maxmemory", "2gb") as (port, process_id),
-        socket.create_connection(("127.0.0.1", port), timeout=60) as connection,
-    ):
-
-        def pipeline(command: str, keys: range) -> float:
-            server, missing = Processes([process_id]), len(keys)
-            connection.sendall("".join(command.format(key) for key in keys).encode())
-            # Each reply is one line, ":1" or "+OK".
-            while missing and (replies := connection.recv(1 << 20)):
-                missing -= replies.count(b"\n")
-            return 1e3 * server.used().per(len(keys))
-
-        for start in range(0, entries, BATCH):
-            pipeline("SET k{:015} 1 EX 900\r\n", range(start, start + BATCH))
-        renewed = range(0, entries, entries // BATCH)[:BATCH]
-        spent = median(partial(pipeline, "EXPIRE k{:015} 900\r\n", renewed))
-    yield Figure("redis_expire_server", entries, spent, "ns/row")
-
-
 def plot(results: list[Figure], path: Path) -> None:
     """Save a bar chart of the ratios by operation and size."""
     if importlib.util.find_spec("matplotlib") is None:
@@ -463,7 +372,7 @@ def plot(results: list[Figure], path: Path) -> None:
 if __name__ == "__main__":
     runner = Runner(
         "The columnar map with n entries; ratios are how many times cheaper than a dict of tuples",
-        [ours_and_dict, loro, pycrdt, redis],
+        [ours_and_dict, loro, pycrdt],
         quick="small and under a minute",
     )
     runner.add_argument("--entries", type=int, nargs="+", metavar="N", help="sizes of the map")

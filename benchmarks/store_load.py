@@ -27,7 +27,7 @@ START = 1_764_000_000_000 << 16
 EPOCH = 1 << 32
 WALL_MS = (START >> 16) + 10_000_000
 
-Row: TypeAlias = tuple[int, int, int, int, int, int]
+Row: TypeAlias = tuple[int, int, int, int, int]
 Dict: TypeAlias = dict[bytes, Row]
 
 
@@ -92,7 +92,7 @@ def our_map(entries: int) -> LWWMap:
 def fill(presences: LWWMap, parts: list[bytes]) -> None:
     """Apply a full state."""
     for part in parts:
-        presences.columns.apply_encoded(part, wall_ms=WALL_MS)
+        presences.columns.apply(PackedDelta.decode(part), wall_ms=WALL_MS)
 
 
 def key_bytes(keys: NDArray[np.uint64]) -> list[bytes]:
@@ -130,7 +130,7 @@ def dict_apply(stored: Dict, seen: list[int], blob: bytes) -> int:
         newest[origin] = max(newest[origin], stamp)
         old = stored.get(key)
         if old is None or (epoch, stamp, origin) > old[:3]:
-            stored[key] = (epoch, stamp, origin, status, holder, 0)
+            stored[key] = (epoch, stamp, origin, status, holder)
             changed += 1
     seen[:] = newest
     return changed
@@ -140,16 +140,9 @@ def dict_write(stored: Dict, keys: list[bytes], status: int, first_stamp: int) -
     """Write a new status for each key."""
     stamp = first_stamp
     for key in keys:
-        epoch, _, _, _, holder, lease = stored[key]
-        stored[key] = (epoch, stamp, 0, status, holder, lease)
+        epoch, _, _, _, holder = stored[key]
+        stored[key] = (epoch, stamp, 0, status, holder)
         stamp += 1
-
-
-def dict_renew(stored: Dict, keys: list[bytes], until: int) -> None:
-    """Renew the lease of each key."""
-    for key in keys:
-        epoch, stamp, origin, status, holder, _ = stored[key]
-        stored[key] = (epoch, stamp, origin, status, holder, until)
 
 
 def dict_missing(stored: Dict, seen: list[int]) -> bytes:
@@ -157,11 +150,6 @@ def dict_missing(stored: Dict, seen: list[int]) -> bytes:
     lacking = [[key, *row] for key, row in stored.items() if row[1] > seen[row[2]]]
     packed: bytes = msgpack.packb(lacking)
     return packed
-
-
-def dict_run_out(stored: Dict, now: int) -> list[bytes]:
-    """Scan all rows, and return the keys with an expired lease."""
-    return [key for key, row in stored.items() if row[5] < now and row[3]]
 
 
 def bytes_per_entry(kind: str, entries: int) -> float:

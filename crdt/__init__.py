@@ -40,7 +40,6 @@ from crdt.lww_map import LWWMap
 from crdt.packed_rows import PackedDelta, PackedRow, PackedRows
 from crdt.replicated_map import ReplicatedMap
 from crdt.rows import REMOVED, Key, Row, Rows, epoch_move, epoch_resume, pack_epoch
-from crdt.table.row_table import Handles
 from crdt.version_vector import Order, VersionVector
 
 __all__ = [
@@ -52,7 +51,6 @@ __all__ = [
     "CrdtError",
     "DecodeError",
     "Delta",
-    "Handles",
     "HybridClock",
     "Key",
     "KeyCollision",

@@ -1,7 +1,7 @@
 """Applies the rules of `crdt.lww_map` to thousands of rows at a time.
 
 A call has a fixed cost of about 20 to 40 us, so collect input for 5 to 20 ms. Here a row is an
-int64 row number, valid until the row is dropped. `Handles` are safe to use even after that.
+int64 row number, valid until the row is dropped.
 """
 
 from __future__ import annotations
@@ -15,8 +15,6 @@ from crdt.delta import Merged
 from crdt.errors import BaseNotSeen, CrdtError, SecretDiffers, StampTooFar
 from crdt.hlc import COUNTER_BITS, STAMP_MAX, Origin, Stamp
 from crdt.packed_rows import PackedDelta, PackedRows
-from crdt.rows import REMOVED
-from crdt.table import row_table
 from crdt.table.entries import Entries
 from crdt.table.merging import (
     HAD_NONE,
@@ -26,10 +24,8 @@ from crdt.table.merging import (
     plan,
     require_columns,
     require_origins,
-    require_statuses,
     seen_of,
 )
-from crdt.table.row_table import Handles
 from crdt.version_vector import VersionVector
 
 if TYPE_CHECKING:
@@ -238,10 +234,6 @@ class ColumnarMap:
             dropped=dropped,
         )
 
-    def apply_encoded(self, data: bytes, *, wall_ms: int, whole: Iterable[Origin] = ()) -> Merged:
-        """Apply the output of `PackedDelta.encode`. Raise `DecodeError` for other input."""
-        return self.apply(PackedDelta.decode(data), wall_ms=wall_ms, whole=whole)
-
     def require_acceptable(
         self, base: VersionVector, new: VersionVector, greatest: int, wall_ms: int
     ) -> None:
@@ -399,83 +391,6 @@ class ColumnarMap:
         if planned.places is not None:
             places = planned.places.take(places)
         return batch.with_ids(places, ids.take(losers[losing]))
-
-    # Local writes.
-
-    def write(
-        self,
-        rows: NDArray[np.int64],
-        statuses: NDArray[np.uint8],
-        *,
-        origin: Origin,
-        first_stamp: Stamp,
-    ) -> NDArray[np.int64]:
-        """Set the statuses of rows as ``origin``, with consecutive stamps, keeping other fields.
-
-        Rows that were dropped or have a greater stamp are skipped. If a row occurs twice, the last
-        status wins. The drift bound is not checked here; peers check it.
-
-        Returns:
-            The rows that changed.
-
-        Raises:
-            CrdtError: ``first_stamp`` does not exceed the vector's component for ``origin``, or
-                there is not exactly one status per row.
-        """
-        if first_stamp <= self.vector[origin]:
-            raise CrdtError(
-                "ColumnarMap.write",
-                f"stamp {first_stamp} does not exceed {self.vector[origin]}, seen from {origin}",
-                "take every stamp from the one clock of that origin, in order",
-            )
-        count = len(rows)
-        require_statuses(statuses, count)
-        if not count:
-            return _NO_ROWS
-        require_origins(self.entries, (origin,))
-        entries, table = self.entries, self.entries.table
-        stamps = np.arange(first_stamp, first_stamp + count, dtype=np.uint64)
-        start = entries.log.position
-        stored = table.stamps.take(rows)
-        # Row 0 and dropped rows have stamp 0.
-        writable = (stored < stamps) & (stored > 0)
-        if not writable.all():
-            kept = places_where(writable)
-            rows, statuses, stamps = rows.take(kept), statuses.take(kept), stamps.take(kept)
-        if not entries.log.append(rows, new_count=0):
-            last = {row: place for place, row in enumerate(rows.tolist())}
-            kept = np.array(sorted(last.values()), dtype=np.int64)
-            rows, statuses, stamps = rows.take(kept), statuses.take(kept), stamps.take(kept)
-            entries.log.append(rows, new_count=0)
-        entries.put_statuses(rows, stamps, entries.origins.number(origin), statuses)
-        self.advance(VersionVector({origin: Stamp(first_stamp + count - 1)}), _NO_ROWS, start)
-        return rows
-
-    def end_holder(
-        self, holder: str, *, origin: Origin, first_stamp: Stamp, value: bytes = b""
-    ) -> NDArray[np.int64]:
-        """Turn a holder's live rows into tombstones without a holder, and return the rows."""
-        rows = np.sort(np.array(self.entries.holder_rows(holder), dtype=np.int64))
-        removed = np.full(len(rows), REMOVED, dtype=np.uint8)
-        rows = self.write(rows, removed, origin=origin, first_stamp=first_stamp)
-        self.entries.put_holders(rows, np.zeros(len(rows), dtype=np.int64))
-        values = np.full(len(rows), value, dtype=np.object_) if value else None
-        self.entries.table.set_values(rows, values)
-        return rows
-
-    # Leases.
-
-    def handles(self, rows: NDArray[np.int64]) -> Handles:
-        """Return handles for renewing the leases of rows in use."""
-        return row_table.handles_of(self.entries.table, rows)
-
-    def renew(self, handles: Handles, until_ms: int) -> NDArray[np.int64]:
-        """Renew leases until ``until_ms``, and return the indices of invalid handles."""
-        return row_table.renew(self.entries.table, handles, until_ms)
-
-    def run_out(self, instant_ms: int) -> NDArray[np.int64]:
-        """Return the live rows with a lease that ended at or before an instant, ascending."""
-        return row_table.run_out(self.entries.table, instant_ms)
 
     # Garbage collection.
 

@@ -20,7 +20,7 @@ from crdt.packed_rows import PackedRows
 from crdt.rows import REMOVED, Key, Row, Rows
 from crdt.table.change_log import ChangeLog
 from crdt.table.indexes import GroupIndex, KeyIndex, TopicIndex
-from crdt.table.row_table import HEAD_WORDS, HOLDER_SHIFT, NEVER, ORIGIN_SHIFT, STAMP_WORD, RowTable
+from crdt.table.row_table import HEAD_WORDS, HOLDER_SHIFT, ORIGIN_SHIFT, STAMP_WORD, RowTable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -273,8 +273,7 @@ class Entries:
 
     def put_one(self, row: int, words: Words, written: Row, origin: int) -> int:
         """Store a version in ``row``, or in a new row if ``row`` is 0. Return the row."""
-        new = not row
-        if new:
+        if not row:
             row = self._add_one(words, written.key)
         table = self.table
         holder = self.holders.number(written.holder) if written.holder else 0
@@ -289,11 +288,7 @@ class Entries:
             table.holders_at[row] = holder
             if old_holder and self._by_holder.is_empty(old_holder):
                 self.holders.forget(old_holder)
-        gained = (written.status != REMOVED) - (table.statuses_at[row] != REMOVED)
-        if gained:
-            self.live_count += gained
-            if not new:
-                table.leases[row] = NEVER
+        self.live_count += (written.status != REMOVED) - (table.statuses_at[row] != REMOVED)
         table.stamps_at[row] = written.stamp
         table.epochs_at[row] = written.epoch
         table.origins_at[row] = origin
@@ -350,7 +345,9 @@ class Entries:
             table.put_versions(places, stamps[part], epochs[part])
             table.marks.take(places, mode="clip", out=stored[part])
             table.marks[run_of(places) or places] = marks[part]
-        self._update_liveness(rows, stored, marks)
+        # The lowest byte of a mark is the status.
+        self.live_count += int(np.count_nonzero(marks.astype(np.uint8)))
+        self.live_count -= int(np.count_nonzero(stored.astype(np.uint8)))
         changed = places_where((stored ^ marks) > _BELOW_HOLDER)
         if len(changed):
             stored, marks = taken_at(stored, changed), taken_at(marks, changed)
@@ -359,51 +356,6 @@ class Entries:
                 (stored >> _HOLDER_SHIFT).view(np.int64),
                 (marks >> _HOLDER_SHIFT).view(np.int64),
             )
-
-    def put_statuses(
-        self,
-        rows: NDArray[np.int64],
-        stamps: NDArray[np.uint64],
-        origin: int,
-        statuses: NDArray[np.uint8],
-    ) -> None:
-        """Store the status, stamp and origin of distinct rows."""
-        table = self.table
-        stored = np.empty(len(rows), dtype=np.uint64)
-        marks = statuses.astype(np.uint64)
-        marks |= np.uint64(origin << ORIGIN_SHIFT)
-        for part in passes(len(rows)):
-            places = rows[part]
-            table.put_versions(places, stamps[part], None)
-            after = marks[part]
-            after |= table.marks.take(places, mode="clip", out=stored[part]) & _HOLDER_MASK
-            table.marks[places] = after
-        self._update_liveness(rows, stored, marks)
-
-    def _update_liveness(
-        self, rows: NDArray[np.int64], stored: NDArray[np.uint64], marks: NDArray[np.uint64]
-    ) -> None:
-        """Update the live count and leases for changed marks. ``stored`` is 0 for a new row."""
-        # The lowest byte of a mark is the status.
-        statuses = marks.astype(np.uint8)
-        live_count = int(np.count_nonzero(statuses))
-        old_statuses = stored.astype(np.uint8)
-        old_count = int(np.count_nonzero(old_statuses))
-        self.live_count += live_count - old_count
-        if live_count < len(rows):
-            self.table.end_leases(rows[statuses == REMOVED])
-        if old_count < len(rows):
-            # A renewal that raced with a removal leaves a lease. A revived row must not inherit it.
-            revived = old_statuses == REMOVED
-            revived &= stored != 0
-            if revived.any():
-                self.table.end_leases(rows[revived])
-
-    def put_holders(self, rows: NDArray[np.int64], holders: NDArray[np.int64]) -> None:
-        """Store the holder numbers of these rows."""
-        stored = self.table.holders.take(rows).astype(np.int64)
-        self.table.holders[rows] = holders
-        self._change_holders(rows, stored, holders)
 
     def _change_holders(
         self, rows: NDArray[np.int64], stored: NDArray[np.int64], holders: NDArray[np.int64]

@@ -177,16 +177,6 @@ def require_columns(rows: PackedRows) -> None:
         )
 
 
-def require_statuses(statuses: NDArray[np.uint8], count: int) -> None:
-    """Raise unless ``statuses`` is uint8[count]."""
-    if len(statuses) != count or statuses.dtype != np.uint8:
-        raise CrdtError(
-            "ColumnarMap.write",
-            f"{count} rows, but statuses are {statuses.dtype}[{len(statuses)}]",
-            "give one status of uint8 for each row",
-        )
-
-
 def stamp_missing() -> CrdtError:
     """Return the error for a row without a stamp."""
     return CrdtError("LWWMap.apply", "a stamp is zero", "stamp rows before they are merged")

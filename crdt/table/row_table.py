@@ -1,9 +1,8 @@
-"""Allocates the columns of a map, and tracks which rows are free and which leases have expired.
+"""Allocates the columns of a map, and tracks which rows are free.
 
 Here a *row* is a number: the index of one entry in every column, stable while the entry is stored.
 Row 0 is reserved. A failed lookup returns it, and it is older than every version. Freed rows are
-reused. Freeing a row increments its *generation*, so a handle (row, generation) never refers to a
-later entry in the same row.
+reused.
 
 The fields that a merge compares form a record (`crdt.arrays`), the row's *head*: the two
 words of the key's hash, the stamp and the epoch. The other fields that a merge replaces share one
@@ -15,12 +14,11 @@ Their columns are allocated on first use, so a map without them pays nothing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import numpy as np
 
 from crdt.arrays import Field, places_where, records_of, run_of
-from crdt.errors import CrdtError
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -28,8 +26,8 @@ if TYPE_CHECKING:
     from crdt.rows import Key
 
 
-#: The lease of a row that has none.
-NEVER: Final = (1 << 32) - 1
+_Number = TypeVar("_Number", np.uint32, np.uint64)
+
 _CAPACITY_MIN: Final = 24
 #: A table grows by half. Unused capacity costs nothing, while copying blocks the process.
 _GROWTH: Final = 1.5
@@ -39,13 +37,6 @@ STAMP_WORD: Final = 2
 #: A mark is ``holder << 32 | origin << 16 | status``.
 HOLDER_SHIFT: Final = 32
 ORIGIN_SHIFT: Final = 16
-#: {column: (dtype, value in a free row)}
-_COLUMNS: Final[dict[str, tuple[str, int]]] = {
-    "topics": ("u4", 0),
-    "generations": ("u4", 0),
-    "leases": ("u4", NEVER),
-    "births": ("u4", 0),
-}
 
 
 class RowTable:
@@ -54,8 +45,8 @@ class RowTable:
     >>> table = RowTable(capacity=8)
     >>> rows = table.take(2)
     >>> table.free(rows[:1])
-    >>> rows.tolist(), table.take_one(), int(table.generations[1]), len(table)
-    ([1, 2], 1, 1, 2)
+    >>> rows.tolist(), table.take_one(), len(table)
+    ([1, 2], 1, 2)
 
     Attributes:
         heads: uint64[capacity, 4]: two words of hashed key, stamp, epoch.
@@ -66,8 +57,6 @@ class RowTable:
         statuses: uint8 of the marks.
         holders: uint32 of the marks, numbers of holders; 0 for no holder.
         topics: uint32[capacity], numbers of topics.
-        generations: uint32[capacity].
-        leases: uint32[capacity], in ticks; `NEVER` for none.
         births: uint32[capacity]: the log position at insertion, divided by 1024 and rounded up.
         ids: The full keys, None where unknown. The column is None until a key is stored.
         values: The values, None where empty. The column is None until a value is stored.
@@ -83,13 +72,11 @@ class RowTable:
         "end",
         "epochs",
         "epochs_at",
-        "generations",
         "head_at",
         "heads",
         "holders",
         "holders_at",
         "ids",
-        "leases",
         "marks",
         "origins",
         "origins_at",
@@ -107,8 +94,6 @@ class RowTable:
     statuses: Field[np.uint8]
     holders: Field[np.uint32]
     topics: NDArray[np.uint32]
-    generations: NDArray[np.uint32]
-    leases: NDArray[np.uint32]
     births: NDArray[np.uint32]
     head_at: memoryview
     stamps_at: memoryview
@@ -123,8 +108,7 @@ class RowTable:
         # Give row 0 a hash that is never looked up.
         self.heads[0, :STAMP_WORD] = np.iinfo(np.uint64).max
         self.marks: NDArray[np.uint64] = np.zeros(self.capacity, dtype="<u8")
-        for name, (kind, free) in _COLUMNS.items():
-            setattr(self, name, _column(self.capacity, kind, free))
+        self.topics, self.births = np.zeros(self.capacity, "u4"), np.zeros(self.capacity, "u4")
         self.ids: NDArray[np.object_] | None = None
         self.values: NDArray[np.object_] | None = None
         #: Rows below this have been used; row 0 is reserved.
@@ -140,11 +124,8 @@ class RowTable:
     @property
     def nbytes(self) -> int:
         """The size of the columns in bytes, excluding referenced objects."""
-        size: int = self.heads.nbytes + self.marks.nbytes + self._free.nbytes
-        for name in _COLUMNS:
-            column: NDArray[np.uint64] = getattr(self, name)
-            size += column.nbytes
-        return size + sum(column.nbytes for column in (self.ids, self.values) if column is not None)
+        columns = (self.heads, self.marks, self.topics, self.births, self.ids, self.values)
+        return self._free.nbytes + sum(column.nbytes for column in columns if column is not None)
 
     def rows(self) -> NDArray[np.int64]:
         """Return the rows in use, ascending."""
@@ -187,12 +168,8 @@ class RowTable:
         return self.end - 1
 
     def free(self, rows: NDArray[np.int64]) -> None:
-        """Release rows and invalidate their handles."""
-        self.generations[rows] += np.uint32(1)
-        for name, (_, free) in _COLUMNS.items():
-            if name != "generations":
-                column: NDArray[np.uint64] = getattr(self, name)
-                column[rows] = free
+        """Release rows."""
+        self.topics[rows] = self.births[rows] = 0
         self.stamps[rows] = self.epochs[rows] = self.marks[rows] = 0
         for objects in (self.ids, self.values):
             if objects is not None:
@@ -217,24 +194,17 @@ class RowTable:
         _pairs(self.heads)[where] = _pairs(keys)
 
     def put_versions(
-        self, rows: NDArray[np.int64], stamps: NDArray[np.uint64], epochs: NDArray[np.uint64] | None
+        self, rows: NDArray[np.int64], stamps: NDArray[np.uint64], epochs: NDArray[np.uint64]
     ) -> None:
-        """Store the stamps of rows, and their epochs unless ``epochs`` is None."""
+        """Store the stamps and epochs of rows."""
         run = run_of(rows)
         if run is not None:
             self.heads[run, STAMP_WORD] = stamps
-            if epochs is not None:
-                self.heads[run, STAMP_WORD + 1] = epochs
-        elif epochs is None:
-            self.stamps[rows] = stamps
+            self.heads[run, STAMP_WORD + 1] = epochs
         else:
             versions = np.empty((len(rows), 2), dtype=np.uint64)
             versions[:, 0], versions[:, 1] = stamps, epochs
             _pairs(self.heads)[rows * 2 + 1] = _pairs(versions)
-
-    def end_leases(self, rows: NDArray[np.int64]) -> None:
-        """Clear the leases of rows that were removed or revived."""
-        self.leases[rows] = NEVER
 
     # Objects.
 
@@ -278,14 +248,9 @@ class RowTable:
         heads = records_of(capacity, HEAD_WORDS)
         heads[: self.end] = self.heads[: self.end]
         self.heads = heads
-        marks: NDArray[np.uint64] = np.zeros(capacity, dtype=self.marks.dtype)
-        marks[: self.end] = self.marks[: self.end]
-        self.marks = marks
-        for name, (kind, free) in _COLUMNS.items():
-            column: NDArray[np.uint64] = getattr(self, name)
-            longer = _column(capacity, kind, free)
-            longer[: self.end] = column[: self.end]
-            setattr(self, name, longer)
+        self.marks = _widened(self.marks[: self.end], capacity)
+        self.topics = _widened(self.topics[: self.end], capacity)
+        self.births = _widened(self.births[: self.end], capacity)
         self.ids = _longer(self.ids, capacity)
         self.values = _longer(self.values, capacity)
         self.capacity = capacity
@@ -323,84 +288,13 @@ def _longer(column: NDArray[np.object_] | None, capacity: int) -> NDArray[np.obj
     return longer
 
 
-def _column(capacity: int, kind: str, free: int) -> NDArray[np.uint64]:
-    """Return a column of dtype ``kind``, filled with the value for a free row."""
+def _widened(used: NDArray[_Number], capacity: int) -> NDArray[_Number]:
     # The OS supplies zeroed pages lazily. Writing the zeros would cause a pause.
-    return np.full(capacity, free, kind) if free else np.zeros(capacity, kind)
+    column = np.zeros(capacity, used.dtype)
+    column[: len(used)] = used
+    return column
 
 
 def absent(column: NDArray[np.object_]) -> NDArray[np.bool_]:
     """Return a mask of the items that are None."""
     return np.fromiter((item is None for item in column.tolist()), np.bool_, len(column))
-
-
-# Leases, which are stored in a column and renewed by handle.
-#
-# A lease is an expiry time in *ticks* of 100 ms on the caller's clock; 32 bits last 13 years.
-# Renewing a batch takes one gather, to validate the handles, and one scatter. Finding expired
-# leases takes one comparison over the column, however many there are.
-
-TICK_MS: Final = 100
-#: Leases scanned per pass, so that the temporaries stay in the CPU cache.
-_PASS: Final = 1 << 18
-
-
-class Handles(NamedTuple):
-    """Rows with their generations. Dropping a row invalidates its handle permanently."""
-
-    rows: NDArray[np.int64]
-    generations: NDArray[np.uint32]
-
-
-def tick_of(instant_ms: int) -> int:
-    """Return the first tick at or after an instant.
-
-    >>> tick_of(100), tick_of(101)
-    (1, 2)
-    """
-    tick = -(-instant_ms // TICK_MS)
-    if not 0 <= tick < NEVER:
-        raise CrdtError(
-            "tick_of", f"instant_ms is {instant_ms}", "count from a start within 13 years"
-        )
-    return tick
-
-
-def handles_of(table: RowTable, rows: NDArray[np.int64]) -> Handles:
-    """Return the handles of rows. Row 0 ("not found") gets an invalid handle."""
-    return Handles(rows, table.generations.take(rows) + (rows == 0))
-
-
-def renew(table: RowTable, handles: Handles, until_ms: int) -> NDArray[np.int64]:
-    """Renew leases until ``until_ms``, and return the indices of invalid handles."""
-    rows, generations = handles
-    tick = tick_of(until_ms)
-    # Rows are always in range, and bounds checks would take a third longer.
-    valid = table.generations.take(rows, mode="clip") == generations
-    if valid.all():
-        # Prefetch: scattered reads overlap, while scattered writes wait for each other. This makes
-        # a renewal a third cheaper on CPUs with a slow shared cache.
-        table.leases.take(rows, mode="clip")
-        table.leases[rows] = tick
-        return np.empty(0, dtype=np.int64)
-    table.leases[rows[valid]] = tick
-    return places_where(~valid)
-
-
-def run_out(table: RowTable, instant_ms: int) -> NDArray[np.int64]:
-    """Return the live rows with a lease that ended at or before an instant, ascending."""
-    if not 0 <= instant_ms < NEVER * TICK_MS:
-        raise CrdtError(
-            "run_out", f"instant_ms is {instant_ms}", "count from a start within 13 years"
-        )
-    tick = np.uint32(instant_ms // TICK_MS)
-    found = []
-    for start in range(0, table.end, _PASS):
-        expired = table.leases[start : min(start + _PASS, table.end)] <= tick
-        if expired.any():
-            found.append(places_where(expired) + start)
-    if not found:
-        return np.empty(0, dtype=np.int64)
-    rows = np.concatenate(found)
-    # A renewal that races with a removal leaves a lease on the tombstone.
-    return rows[table.statuses.take(rows) > 0]

@@ -165,7 +165,7 @@ def apply_or_refuse(data: bytes) -> None:
     presences.apply(STORED, wall_ms=WALL_MS_MAX)
     before = presences.state().encode()
     try:
-        presences.columns.apply_encoded(data, wall_ms=WALL_MS_MAX)
+        presences.columns.apply(PackedDelta.decode(data), wall_ms=WALL_MS_MAX)
     except CrdtError:
         assert presences.state().encode() == before
         return

@@ -2,13 +2,12 @@
 
 Three maps take the same steps: the naive one, one fed with plain rows, and one fed with encoded
 packed deltas. The last two use a weak hash, so that keys share buckets and tags. All three must
-agree after writes, duplicate keys, uncovered parts, full resyncs, dropped tombstones and origins,
+agree after duplicate keys, uncovered parts, full resyncs, dropped tombstones and origins,
 growth, row reuse, restarts from old snapshots, fast clocks, hash collisions and corrupted bytes.
 """
 
 from copy import deepcopy
 
-import numpy as np
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -16,18 +15,15 @@ from hypothesis.stateful import (
     RuleBasedStateMachine,
     initialize,
     invariant,
-    precondition,
     rule,
     run_state_machine_as_test,
 )
 
 from crdt import (
-    REMOVED,
     BaseNotSeen,
     Changes,
     CrdtError,
     Delta,
-    Handles,
     Key,
     KeyCollision,
     KeyHasher,
@@ -43,7 +39,6 @@ from crdt import (
     arrays,
     pack_stamp,
 )
-from crdt.table.row_table import TICK_MS
 from tests.long_runs import examples_of_a_machine
 from tests.naive_map import NaiveMap
 from tests.strategies import delta_of, epochs, holders, statuses, values
@@ -101,7 +96,6 @@ class MapsInStep(RuleBasedStateMachine):
         self.naive = NaiveMap(drift_ms_max=DRIFT_MS_MAX)
         self.capacity = capacity
         self.snapshots = [self.naive]
-        self.my_clock = pack_stamp(100, 0)
         self.start_empty()
 
     def teardown(self) -> None:
@@ -110,15 +104,12 @@ class MapsInStep(RuleBasedStateMachine):
             self.patches.undo()
 
     def start_empty(self) -> None:
-        """Reset the columnar maps, the saved log positions and the handles."""
+        """Reset the columnar maps and the saved log positions."""
         self.by_row, self.by_batch = (
             LWWMap(drift_ms_max=DRIFT_MS_MAX, hasher=PoorHasher(), capacity=room)
             for room in (0, self.capacity)
         )
         self.positions = [0]
-        #: {handle: key} for every handle ever issued, and the current leases.
-        self.handed_out: dict[tuple[int, int], Key] = {}
-        self.leases: dict[Key, int] = {}
 
     def all_apply(
         self,
@@ -170,12 +161,6 @@ class MapsInStep(RuleBasedStateMachine):
         assert set(changes.lost) <= set(beaten)
         assert all(row.order < stayed[row.key].order for row in beaten)
         assert len(merged.lost) == len(merged.winners)
-        for row in changed:
-            if not row.live:
-                self.leases.pop(row.key, None)
-        # Dropping a row ends its handle and lease, even if a new row arrived for the key.
-        for row in changes.dropped:
-            self.leases.pop(row.key, None)
 
     @rule(drawn=st.lists(rows, max_size=8), base=vectors, new=vectors)
     def merge_a_few(self, drawn: list[Row], base: VersionVector, new: VersionVector) -> None:
@@ -246,7 +231,7 @@ class MapsInStep(RuleBasedStateMachine):
         for take in (
             lambda: self.naive.apply(delta, wall_ms=WALL_MS),
             lambda: self.by_row.apply(delta, wall_ms=WALL_MS),
-            lambda: self.by_batch.columns.apply_encoded(packed, wall_ms=WALL_MS),
+            lambda: self.by_batch.columns.apply(PackedDelta.decode(packed), wall_ms=WALL_MS),
         ):
             with pytest.raises(StampTooFar):
                 take()
@@ -273,7 +258,7 @@ class MapsInStep(RuleBasedStateMachine):
         packed = self.by_batch.pack(delta).encode()
         for take in (
             lambda: self.by_row.apply(delta, wall_ms=WALL_MS),
-            lambda: self.by_batch.columns.apply_encoded(packed, wall_ms=WALL_MS),
+            lambda: self.by_batch.columns.apply(PackedDelta.decode(packed), wall_ms=WALL_MS),
         ):
             with pytest.raises(KeyCollision):
                 take()
@@ -285,56 +270,7 @@ class MapsInStep(RuleBasedStateMachine):
         whole = self.by_batch.pack(delta).encode()
         for wrong in (whole[: cut % len(whole)], whole + data + b"\x00", b"\x02" + data, data):
             with pytest.raises(CrdtError):
-                self.by_batch.columns.apply_encoded(wrong, wall_ms=WALL_MS)
-
-    @rule(chosen=st.lists(keys, min_size=1, max_size=30), status=statuses)
-    def write_by_hash(self, chosen: list[Key], status: int) -> None:
-        """Write local statuses by hashed key. For a duplicate key, the last write wins."""
-        columns = self.by_batch.columns
-        first = Stamp(max(self.my_clock, self.naive.vector[MINE]) + 1)
-        self.my_clock = Stamp(first + len(chosen))
-        found = columns.find(columns.hasher.hash_many(chosen))
-        last = {key: first + place for place, key in enumerate(chosen) if key in self.naive.rows}
-        written = [
-            self.naive.rows[key]._replace(stamp=Stamp(stamp), origin=MINE, status=status)
-            for key, stamp in sorted(last.items(), key=lambda item: item[1])
-            if self.naive.rows[key].stamp < stamp
-        ]
-        assert [row > 0 for row in found] == [key in self.naive.rows for key in chosen]
-        new = VersionVector({MINE: Stamp(first + len(chosen) - 1)})
-        delta = delta_of(written, new=new)
-        self.naive.apply(delta, wall_ms=WALL_MS)
-        self.by_row.apply(delta, wall_ms=WALL_MS)
-        given = np.full(len(chosen), status, dtype=np.uint8)
-        changed = columns.write(found, given, origin=MINE, first_stamp=first)
-        assert [columns.entries.row(int(row)) for row in changed] == written
-        if status == REMOVED:
-            for row in written:
-                self.leases.pop(row.key, None)
-
-    @rule(holder=st.sampled_from(HOLDERS[1:]))
-    def end_holder(self, holder: str) -> None:
-        """End all rows of a holder at once."""
-        columns = self.by_batch.columns
-        first = Stamp(max(self.my_clock, self.naive.vector[MINE]) + 1)
-        held = [
-            self.by_batch.columns.entries.row(row)
-            for row in sorted(columns.entries.holder_rows(holder))
-        ]
-        self.my_clock = Stamp(first + len(held))
-        ended = [
-            row._replace(
-                stamp=Stamp(first + place), origin=MINE, status=REMOVED, holder="", value=b"gone"
-            )
-            for place, row in enumerate(held)
-        ]
-        delta = delta_of(ended, new=VersionVector({MINE: Stamp(first + len(held) - 1)}))
-        if held:
-            self.naive.apply(delta, wall_ms=WALL_MS)
-            self.by_row.apply(delta, wall_ms=WALL_MS)
-        columns.end_holder(holder, origin=MINE, first_stamp=first, value=b"gone")
-        for row in held:
-            self.leases.pop(row.key, None)
+                self.by_batch.columns.apply(PackedDelta.decode(wrong), wall_ms=WALL_MS)
 
     @rule(before=stamps)
     def drop_tombstones(self, before: Stamp) -> None:
@@ -351,48 +287,10 @@ class MapsInStep(RuleBasedStateMachine):
         gone = [key for key, row in self.naive.rows.items() if row.origin == origin]
         for key in gone:
             self.naive.drop(key)
-            self.leases.pop(key, None)
         self.naive.vector = self.naive.vector.without([origin])
         for presences in (self.by_row, self.by_batch):
             assert len(presences.drop_origin(origin)) == len(gone)
             assert presences.columns.forget_origins([origin]) == [origin]
-
-    @precondition(lambda self: self.naive.rows)
-    @rule(chosen=st.lists(keys, max_size=20), until=st.integers(1, 9))
-    def lease(self, chosen: list[Key], until: int) -> None:
-        """Renew every handle ever issued, and check which ones are reported as invalid."""
-        columns = self.by_batch.columns
-        found = columns.find(columns.hasher.hash_many(sorted(set(chosen) & set(self.naive.rows))))
-        handles = columns.handles(found)
-        for key, row, generation in zip(
-            sorted(set(chosen) & set(self.naive.rows)),
-            handles.rows.tolist(),
-            handles.generations.tolist(),
-            strict=True,
-        ):
-            self.handed_out[row, generation] = key
-        every = list(self.handed_out)
-        asked = Handles(
-            np.array([row for row, _ in every], dtype=np.int64),
-            np.array([generation for _, generation in every], dtype=np.uint32),
-        )
-        void = columns.renew(asked, until * TICK_MS).tolist()
-        for place, handle in enumerate(every):
-            key = self.handed_out[handle]
-            row = int(columns.find(columns.hasher.hash_many([key]))[0])
-            good = row == handle[0] and int(columns.entries.table.generations[row]) == handle[1]
-            assert good == (place not in void)
-            if good and self.naive.rows[key].live:
-                self.leases[key] = until
-
-    @rule(at=st.integers(0, 10))
-    def run_out(self, at: int) -> None:
-        """Check that every expired lease is found, and only on live rows."""
-        columns = self.by_batch.columns
-        over = {columns.entries.row(row).key for row in columns.run_out(at * TICK_MS).tolist()}
-        alive = {key for key in self.leases if self.naive.rows[key].live}
-        assert {key for key in alive if self.leases[key] <= at} <= over
-        assert all(self.naive.rows[key].live for key in over)
 
     @rule()
     def remember_position(self) -> None:

@@ -131,12 +131,8 @@ def test_full_keys_are_sent_only_if_the_peer_may_lack_them() -> None:
     sender, receiver = full_map(10), full_map(10)
     after = sender.log_position
     for _ in range(1100):
-        sender.columns.write(
-            rows_of(sender.columns, KEYS[0]),
-            np.array([2], dtype=np.uint8),
-            origin=A,
-            first_stamp=Stamp(sender.vector[A] + 1),
-        )
+        again = row_of(KEYS[0], sender.vector[A] + 1)
+        sender.apply(delta_of(again, new=again.stamp), wall_ms=NOW_MS)
     after = sender.log_position
     fresh = row_of(KEYS[20], sender.vector[A] + 1)
     sender.apply(delta_of(fresh, new=fresh.stamp), wall_ms=NOW_MS)
@@ -286,7 +282,7 @@ def test_a_packed_delta_is_refused_for_the_same_reasons_as_any() -> None:
         (delta_of(row_of(KEYS[5], 9), base=VersionVector({B: Stamp(1)})), BaseNotSeen),
     ):
         with pytest.raises(error):
-            presences.columns.apply_encoded(presences.pack(delta).encode(), wall_ms=NOW_MS)
+            presences.columns.apply(presences.pack(delta), wall_ms=NOW_MS)
         assert (presences.rows_total, presences.log_position) == (3, 3)
 
 
@@ -319,67 +315,19 @@ def test_a_tie_in_a_batch_is_decided_by_the_name_of_the_origin() -> None:
     assert (len(again), len(again.lost)) == (0, 0)
 
 
-def test_a_local_write_takes_stamps_in_order_and_leaves_greater_ones() -> None:
-    """Unknown rows and rows with a greater stamp are skipped."""
-    presences = full_map(3)
-    presences.apply(delta_of(row_of(KEYS[1], 99, origin=B)), wall_ms=NOW_MS)
-    columns = presences.columns
-    rows = rows_of(columns, KEYS[0], KEYS[1], KEYS[9])
-    statuses = np.array([2, 2, 2], dtype=np.uint8)
-    changed = columns.write(rows, statuses, origin=A, first_stamp=Stamp(10))
-    assert changed.tolist() == rows[:1].tolist()
-    assert presences.vector[A] == 12
-    with pytest.raises(CrdtError, match="does not exceed 12"):
-        columns.write(rows, statuses, origin=A, first_stamp=Stamp(12))
-    assert not len(columns.write(rows[:0], statuses[:0], origin=A, first_stamp=Stamp(20)))
-
-
-def test_a_large_batch_in_which_a_row_comes_twice_is_written_and_logged() -> None:
-    """The last occurrence wins, and the log contains every row."""
-    count = 12_000
-    presences = LWWMap(drift_ms_max=100, ids_kept=False)
-    columns = presences.columns
-    keys = np.random.default_rng(1).integers(0, 1 << 63, (count, 2), dtype=np.uint64)
-    batch = presences.pack(delta_of(*(row_of(KEYS[0], 1) for _ in range(count)))).rows
-    fields = {name: getattr(batch, name) for name in batch.__slots__} | {"keys": keys, "ids": None}
-    stamps = {"stamps": np.arange(1, count + 1, dtype=np.uint64)}
-    whole = PackedDelta(NOTHING, NOTHING, type(batch)(**fields | stamps), Stamp(0))
-    assert len(columns.apply(whole, wall_ms=NOW_MS)) == count
-    position = columns.entries.log.position
-    for twice in ((11_000, 11_500), (20, 11_900), (5, 9)):
-        rows = columns.find(keys)
-        rows[twice[1]] = rows[twice[0]]
-        expected = np.delete(rows, twice[0]).tolist()
-        first = Stamp(presences.vector[B] + 20_000)
-        changed = columns.write(rows, np.ones(count, np.uint8), origin=B, first_stamp=first)
-        assert changed.tolist() == expected
-        found, position, _ = columns.missing_rows(VersionVector(), after=position)
-        assert found.tolist() == expected
-
-
-def test_a_gateway_that_dies_ends_its_rows_in_one_batch() -> None:
-    """Exactly its rows become tombstones, without a holder."""
-    presences = full_map(6)
-    presences.apply(delta_of(row_of(KEYS[6], 7, holder="other"), new=7), wall_ms=NOW_MS)
-    columns = presences.columns
-    columns.renew(columns.handles(rows_of(columns, KEYS[0])), 1000)
-    ended = columns.end_holder("g", origin=B, first_stamp=Stamp(20), value=b"lost")
-    assert len(ended) == 6
-    assert [row.key for row in presences.live_rows()] == [KEYS[6]]
-    row = presences.get(KEYS[0])
-    assert row is not None
-    assert (row.status, row.holder, row.value, row.epoch) == (REMOVED, "", b"lost", 0)
-    assert (len(presences.holder_rows("g")), len(columns.run_out(10**6))) == (0, 0)
-    assert not len(columns.end_holder("unknown", origin=B, first_stamp=Stamp(90)))
+def end(presences: LWWMap, key: Key, stamp: int) -> None:
+    """Merge a tombstone."""
+    row = row_of(key, stamp, origin=B)._replace(status=REMOVED)
+    presences.apply(delta_of(row), wall_ms=NOW_MS)
 
 
 def test_a_tombstone_added_since_the_last_scan_is_dropped_on_time() -> None:
     """The cached result of a scan does not hide a tombstone that is added later."""
-    columns = full_map(6).columns
-    ended = np.zeros(1, dtype=np.uint8)
-    columns.write(rows_of(columns, KEYS[0]), ended, origin=B, first_stamp=Stamp(30))
+    presences = full_map(6)
+    columns = presences.columns
+    end(presences, KEYS[0], 30)
     assert [columns.drop_tombstones(Stamp(30)) for _ in range(2)] == [0, 0]
-    columns.write(rows_of(columns, KEYS[1]), ended, origin=Origin("c"), first_stamp=Stamp(25))
+    end(presences, KEYS[1], 25)
     assert [columns.drop_tombstones(Stamp(26)) for _ in range(2)] == [1, 0]
     assert [columns.drop_tombstones(Stamp(31)) for _ in range(2)] == [1, 0]
 
@@ -387,7 +335,8 @@ def test_a_tombstone_added_since_the_last_scan_is_dropped_on_time() -> None:
 def test_tombstones_are_dropped_in_bounded_steps() -> None:
     """This bounds the pause."""
     presences = full_map(6)
-    presences.columns.end_holder("g", origin=B, first_stamp=Stamp(20))
+    for stamp, key in enumerate(KEYS[:6], 20):
+        end(presences, key, stamp)
     assert presences.columns.drop_tombstones(Stamp(26), limit=4) == 4
     assert presences.columns.drop_tombstones(Stamp(25), limit=4) == 1
     assert presences.rows_total == 1
@@ -407,52 +356,6 @@ def test_more_origins_than_there_are_numbers_are_refused() -> None:
     assert presences.rows_total == 1
     presences.columns.forget_origins([Origin("o1")])
     assert len(presences.apply(delta_of(row_of(KEYS[5], 9, origin=B)), wall_ms=NOW_MS)) == 1
-
-
-@pytest.mark.parametrize("plain", [True, False])
-def test_a_revived_row_has_no_lease(*, plain: bool) -> None:
-    """It inherits neither a lease from before its removal nor one renewed afterwards."""
-    presences = new_map()
-    columns = presences.columns
-
-    def take(stamp: int, status: int) -> None:
-        delta = delta_of(row_of(KEYS[0], stamp)._replace(status=status))
-        if plain:
-            presences.apply(delta, wall_ms=NOW_MS)
-        else:
-            columns.apply(presences.pack(delta), wall_ms=NOW_MS)
-
-    take(1, 1)
-    handles = columns.handles(rows_of(columns, KEYS[0]))
-    columns.renew(handles, 1_000)
-    take(2, 0)
-    take(3, 1)
-    assert columns.run_out(2_000).tolist() == []
-    take(4, 0)
-    columns.renew(handles, 1_000)
-    take(5, 1)
-    assert columns.run_out(2_000).tolist() == []
-
-
-def test_the_handle_of_an_unknown_key_is_invalid() -> None:
-    """`renew` reports it as invalid."""
-    columns = full_map(2).columns
-    rows = np.array([0, 1])
-    assert columns.renew(columns.handles(rows), 1_000).tolist() == [0]
-
-
-def test_a_write_in_columns_takes_one_status_for_each_row_in_use() -> None:
-    """A wrong length or type is rejected, and dropped rows are skipped."""
-    presences = full_map(3)
-    columns, before = presences.columns, presences.digest()
-    rows = rows_of(columns, *KEYS[:3])
-    for statuses in (np.zeros(2, dtype=np.uint8), np.full(3, 300)):
-        with pytest.raises(CrdtError, match="one status of uint8 for each row"):
-            columns.write(rows, statuses, origin=B, first_stamp=Stamp(20))
-    assert presences.digest() == before
-    presences.drop_origin(A, limit=1)
-    written = columns.write(rows, np.full(3, 2, np.uint8), origin=B, first_stamp=Stamp(20))
-    assert (len(written), len(presences), len(presences.all_rows())) == (2, 2, 2)
 
 
 def test_columns_that_do_not_fit_each_other_are_refused() -> None:

@@ -2,19 +2,18 @@
 
 import numpy as np
 
-from crdt.table.row_table import NEVER, RowTable, absent
+from crdt.table.row_table import RowTable, absent
 
 
-def test_a_freed_row_is_as_new_but_for_its_generation() -> None:
-    """The new generation invalidates handles to the previous entry."""
+def test_a_freed_row_is_as_new() -> None:
     table = RowTable(capacity=4)
     rows = table.take(3)
-    table.stamps[rows], table.statuses[rows], table.leases[rows] = 7, 1, 9
+    table.stamps[rows], table.statuses[rows], table.topics[rows] = 7, 1, 9
     table.set_id(2, ("t", "k", "s"))
     table.set_value(2, b"value")
     table.free(rows[1:2])
-    assert (table.stamps[2], table.statuses[2], table.leases[2]) == (0, 0, NEVER)
-    assert (table.generations[2], *table.values_of(np.array([2]))) == (1, b"")
+    assert (table.stamps[2], table.statuses[2], table.topics[2]) == (0, 0, 0)
+    assert table.values_of(np.array([2])) == [b""]
     assert table.ids is not None
     assert table.ids[2] is None
     assert (table.take_one(), table.take_one(), len(table)) == (2, 4, 4)
@@ -30,12 +29,11 @@ def test_columns_keep_what_they_hold_when_they_grow() -> None:
     assert table.reserve(1000)
     assert table.stamps[1:6].tolist() == [10, 11, 12, 13, 14]
     table.stamps_at[1] = 99
-    assert (table.stamps[1], *table.values_of(np.array([3])), table.generations[900]) == (
+    assert (table.stamps[1], *table.values_of(np.array([3])), table.births[900]) == (
         99,
         b"x",
         0,
     )
-    assert table.leases[900] == NEVER
 
 
 def test_object_columns_are_allocated_on_first_use() -> None:
@@ -66,7 +64,7 @@ def test_free_live_and_removed_rows_are_distinguished() -> None:
 
 
 def test_rows_in_a_run_are_written_as_any_others() -> None:
-    """Keys, stamps and optional epochs are stored, and no other row is touched."""
+    """Keys, stamps and epochs are stored, and no other row is touched."""
     keys = np.arange(12, dtype=np.uint64).reshape(6, 2)
     numbers = np.arange(6, dtype=np.uint64)
     held = []
@@ -74,8 +72,7 @@ def test_rows_in_a_run_are_written_as_any_others() -> None:
         table = RowTable(capacity=20)
         rows = np.array(order, dtype=np.int64) + 4
         table.put_keys(rows, keys[order])
-        table.put_versions(rows, numbers[order] + np.uint64(7), numbers[order])
-        table.put_versions(rows, numbers[order] + np.uint64(9), None)
+        table.put_versions(rows, numbers[order] + np.uint64(9), numbers[order])
         held.append(table.heads.tolist())
         assert (table.keys_of(rows) == keys[order]).all()
         assert table.stamps.take(rows).tolist() == [9 + place for place in order]
