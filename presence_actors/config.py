@@ -169,7 +169,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: server takes it to be at least `client_backoff_ms`.
     reconnect_ms_max: int = 60_000
     #: If shorter than the default, gateways tell clients to pause no longer between attempts, and
-    #: rely on that. Clients of release 0.3.0 or earlier ignore it.
+    #: rely on that.
     client_backoff_ms: int = 60_000
 
     @classmethod

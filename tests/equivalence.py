@@ -1,7 +1,7 @@
 """Records what a refactoring must leave equal: `python -m tests.equivalence FOLDER`.
 
 Run it before and after the change, and compare the two folders with `diff -r`. The record names no
-module but the released ones, so code may move.
+module but the public ones, so code may move.
 """
 
 import argparse

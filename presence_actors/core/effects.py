@@ -1,7 +1,7 @@
 """The output of the machines: instructions as data, which drivers perform in order.
 
 A client must not load this module, which needs `crdt`. Its effects are defined in
-`core.session.interface`, and exported here too.
+`core.session.interface`.
 """
 
 from __future__ import annotations
@@ -14,28 +14,6 @@ from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, 
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
 from presence_actors.core.online import Occupant, Sources
-from presence_actors.core.session.interface import (
-    CloseConnection,
-    CountHappened,
-    FetchPermit,
-    InterruptionHappened,
-    JoinHappened,
-    LagHappened,
-    LeaveHappened,
-    OpenConnection,
-    Presence,
-    RefusalHappened,
-    Resolve,
-    Say,
-    SessionEffect,
-    SessionEnded,
-    SnapshotCame,
-    StatusHappened,
-    Tell,
-    UpdateHappened,
-    ViewHappened,
-    WelcomeHappened,
-)
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.core.vocabulary import (
     Entry,
@@ -51,43 +29,23 @@ from presence_actors.core.vocabulary import (
 __all__ = [
     "Answer",
     "CloseClient",
-    "CloseConnection",
     "CommandResult",
-    "CountHappened",
     "Deliver",
     "Dial",
     "Discard",
-    "FetchPermit",
     "GatewayEffect",
-    "InterruptionHappened",
-    "JoinHappened",
-    "LagHappened",
-    "LeaveHappened",
     "LimitReached",
     "Mark",
     "Notify",
     "NotifyGone",
-    "OpenConnection",
     "PassOn",
     "PingSocket",
-    "Presence",
-    "RefusalHappened",
     "ReplicaEffect",
     "Report",
-    "Resolve",
     "RestoreResult",
     "Save",
-    "Say",
     "Send",
-    "SessionEffect",
-    "SessionEnded",
-    "SnapshotCame",
-    "StatusHappened",
-    "Tell",
     "TopicAnswer",
-    "UpdateHappened",
-    "ViewHappened",
-    "WelcomeHappened",
     "WorkerEffect",
 ]
 

@@ -3,7 +3,7 @@
 Events carry no time. It is passed with each event, as `Now`.
 
 A client must not load this module, which needs `crdt`. Its events are defined in
-`core.session.interface`, and exported here too.
+`core.session.interface`.
 """
 
 from __future__ import annotations
@@ -28,23 +28,11 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
-from presence_actors.core.session.interface import (
-    AppAsked,
-    ConnectFailed,
-    ConnectionLost,
-    ConnectionOpened,
-    LogoutReported,
-    PermitFetched,
-    PermitOffered,
-    ServerSent,
-    SessionEvent,
-)
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.vocabulary import Broadcast, ClientMessage, Identity, Talk
 
 __all__ = [
     "ActRequested",
-    "AppAsked",
     "BroadcastPosted",
     "ClientCaughtUp",
     "ClientConnected",
@@ -54,9 +42,6 @@ __all__ = [
     "ClientSent",
     "ClientTurnedAway",
     "ClusterChanged",
-    "ConnectFailed",
-    "ConnectionLost",
-    "ConnectionOpened",
     "DeadlineReached",
     "DiskEvent",
     "DiskRead",
@@ -66,13 +51,10 @@ __all__ = [
     "GatewayEvent",
     "GuestConnected",
     "HeartbeatsReceived",
-    "LogoutReported",
     "MessagesReceived",
     "NoticeAnswered",
     "OpenRequested",
     "PeerLinked",
-    "PermitFetched",
-    "PermitOffered",
     "PermitShown",
     "QueryDropped",
     "QueryReceived",
@@ -80,8 +62,6 @@ __all__ = [
     "ReplicaEvent",
     "RestoreRequested",
     "SaveAnswered",
-    "ServerSent",
-    "SessionEvent",
     "ShedRequested",
     "SocketAnswered",
     "TokenRenewed",

@@ -1,1 +1,1 @@
-"""The released names of the simulator. Its code is in `presence_actors.lab.sim`."""
+"""The names of the simulator that the manual shows. Its code is in `presence_actors.lab.sim`."""

@@ -1,4 +1,4 @@
-"""The released names for a strategy of one's own. `docs/internals/strategies.md` explains them."""
+"""The names for a strategy of one's own. `docs/internals/strategies.md` explains them."""
 
 from presence_actors.lab.experiments.schedule import Status
 from presence_actors.lab.experiments.strategies.model import (

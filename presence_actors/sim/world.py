@@ -1,6 +1,7 @@
-"""The released path of `World` and `Client`."""
+"""The names for a scripted run. `docs/internals/simulator.md` explains them."""
 
 from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
 
-__all__ = ["Client", "World"]
+__all__ = ["Client", "Faults", "World"]

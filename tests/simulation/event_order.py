@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from presence_actors.core.effects import (
+from presence_actors.core.session.interface import (
     JoinHappened,
     LeaveHappened,
     Presence,

@@ -29,18 +29,18 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import (
+from presence_actors.core.entries import IntentStatus, entry_ref
+from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
+from presence_actors.core.instants import Instant
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.session import Phase
+from presence_actors.core.session.interface import (
     JoinHappened,
     LeaveHappened,
     Presence,
     StatusHappened,
     UpdateHappened,
 )
-from presence_actors.core.entries import IntentStatus, entry_ref
-from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
-from presence_actors.core.instants import Instant
-from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.session import Phase
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.user_status import intent_of

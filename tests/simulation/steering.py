@@ -7,10 +7,10 @@ from typing import Final
 
 from crdt import Row
 from presence_actors.config import ClusterConfig, Knobs
-from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.session.interface import JoinHappened, LeaveHappened, StatusHappened
 from presence_actors.core.vocabulary import ClientMessage, ServerMessage, Set, StatusFrame, Sub
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS

@@ -12,7 +12,6 @@ import pytest
 
 from crdt import Origin, Row, Stamp, pack_epoch
 from crdt.hlc import pack_stamp
-from presence_actors.core.effects import JoinHappened
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.gateway.sessions import intents
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
@@ -26,6 +25,7 @@ from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.reachability import Orphans, Reachability
 from presence_actors.core.session import presence_state
+from presence_actors.core.session.interface import JoinHappened
 from presence_actors.core.shared import user_status
 from presence_actors.core.shared.returns import ShardMemory
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub

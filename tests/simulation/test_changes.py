@@ -6,11 +6,11 @@ import pytest
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Choose, Forget
-from presence_actors.core.effects import UpdateHappened
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import name_of
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.session.interface import UpdateHappened
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
 from presence_actors.lab.sim.cluster.world import World

@@ -8,13 +8,13 @@ import pytest
 from crdt import LWWMap, Origin, Rows, Stamp, VersionVector
 from crdt.columnar_map import ColumnarMap
 from crdt.table.merging import Had
-from presence_actors.core.effects import UpdateHappened, ViewHappened, WelcomeHappened
 from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import NodeName, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE, GossipDelta, PeerMessage
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.peers import repair
+from presence_actors.core.session.interface import UpdateHappened, ViewHappened, WelcomeHappened
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality
 from presence_actors.lab.sim.cluster.network import TrafficMeter

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from presence_actors.core.commands import Kick
-from presence_actors.core.effects import SessionEnded
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.ids import NodeId, UserId
 from presence_actors.core.replica.webhooks.notifications import Notifications
+from presence_actors.core.session.interface import SessionEnded
 from presence_actors.core.shared import end_requests
 from presence_actors.core.vocabulary import Bye, CloseCode, Intent, UserStatus
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone

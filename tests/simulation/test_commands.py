@@ -17,12 +17,13 @@ from presence_actors.core.commands import (
     Withdraw,
     http_session_id,
 )
-from presence_actors.core.effects import CommandResult, SessionEnded
+from presence_actors.core.effects import CommandResult
 from presence_actors.core.entries import Meta, entry_ref
 from presence_actors.core.events import DrainRequested
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
+from presence_actors.core.session.interface import SessionEnded
 from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, Unset, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World

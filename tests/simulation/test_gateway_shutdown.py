@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.effects import InterruptionHappened
 from presence_actors.core.events import DrainRequested
 from presence_actors.core.limits import RECONNECTS_PER_SECOND
+from presence_actors.core.session.interface import InterruptionHappened
 from presence_actors.core.vocabulary import Set
 from tests.simulation.steering import ROOM, G, in_room, joins, leaves, small_world, watch
 

@@ -15,9 +15,10 @@ import pytest
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Answer
-from presence_actors.core.events import QueryReceived, ServerSent
+from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import NodeName, RequestId, UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.session.interface import ServerSent
 from presence_actors.core.vocabulary import (
     Bye,
     Diff,

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from presence_actors.core.effects import LeaveHappened, UpdateHappened
+from presence_actors.core.session.interface import LeaveHappened, UpdateHappened
 from presence_actors.core.vocabulary import KeyRange, Patch, Sub, Unset
 from tests.simulation.steering import (
     ROOM,

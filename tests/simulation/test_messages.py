@@ -6,10 +6,14 @@ import pytest
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Hide
-from presence_actors.core.events import AppAsked
 from presence_actors.core.ids import NodeName, RequestId, UserId
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.session.interface import CountHappened, MessageCame, TypingHappened
+from presence_actors.core.session.interface import (
+    AppAsked,
+    CountHappened,
+    MessageCame,
+    TypingHappened,
+)
 from presence_actors.core.session.typists import typing_message
 from presence_actors.core.vocabulary import Bye, Intent, Listen, Ok, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.client import Client

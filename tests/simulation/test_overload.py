@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import LeaveHappened, ViewHappened
 from presence_actors.core.events import ClientTurnedAway
 from presence_actors.core.replica import reachability
+from presence_actors.core.session.interface import LeaveHappened, ViewHappened
 from presence_actors.core.vocabulary import Quality
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation import short_knobs

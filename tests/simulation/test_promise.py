@@ -6,8 +6,8 @@ import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Hide
-from presence_actors.core.effects import ViewHappened, WelcomeHappened
 from presence_actors.core.events import ActRequested, DiskRead
+from presence_actors.core.session.interface import ViewHappened, WelcomeHappened
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options

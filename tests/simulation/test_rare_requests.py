@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.effects import CountHappened, InterruptionHappened, TopicAnswer
+from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import Namespace, RequestId
 from presence_actors.core.limits import REQUESTS_PER_SECOND_MAX
+from presence_actors.core.session.interface import CountHappened, InterruptionHappened
 from presence_actors.core.vocabulary import (
     Bye,
     KeyRange,

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from presence_actors.config import ClusterConfig, backoff_ms
-from presence_actors.core.effects import WelcomeHappened
+from presence_actors.core.session.interface import WelcomeHappened
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.steering import statuses, watch
 

@@ -11,8 +11,8 @@ import pytest
 
 from crdt import Origin, VersionVector
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import JoinHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.session.interface import JoinHappened, UpdateHappened
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset

@@ -8,9 +8,14 @@ from __future__ import annotations
 import pytest
 
 from crdt import epoch_resume
-from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened, UpdateHappened
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.peers import repair
+from presence_actors.core.session.interface import (
+    JoinHappened,
+    LeaveHappened,
+    StatusHappened,
+    UpdateHappened,
+)
 from presence_actors.core.vocabulary import Bye, Quality, Set, UserStatus
 from presence_actors.lab.sim.cluster.network import Faults
 from tests.long_runs import long_cases, seeds

@@ -7,7 +7,12 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.effects import JoinHappened, LeaveHappened, StatusHappened, UpdateHappened
+from presence_actors.core.session.interface import (
+    JoinHappened,
+    LeaveHappened,
+    StatusHappened,
+    UpdateHappened,
+)
 from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Injected, Nemesis

@@ -8,9 +8,9 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import InterruptionHappened
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.messages import DURABLE
+from presence_actors.core.session.interface import InterruptionHappened
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Bye, Intent, Ok, Quality, Set, Unset, UserStatus

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.effects import (
+from presence_actors.core.events import ClientCaughtUp, ClientLagging, ClientSent
+from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
+from presence_actors.core.session.interface import (
     CountHappened,
     JoinHappened,
     LagHappened,
@@ -12,8 +14,6 @@ from presence_actors.core.effects import (
     UpdateHappened,
     WelcomeHappened,
 )
-from presence_actors.core.events import ClientCaughtUp, ClientLagging, ClientSent
-from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 from presence_actors.core.vocabulary import CloseCode, Patch, Ping, Sub
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.world import World

@@ -9,8 +9,8 @@ import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Publish
-from presence_actors.core.effects import ViewHappened
 from presence_actors.core.events import ClientTurnedAway
+from presence_actors.core.session.interface import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import seeds

@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 from presence_actors.client.events import Event, translate
 from presence_actors.config import ClusterConfig, Knobs
-from presence_actors.core.events import ConnectionLost, DrainCancelled, DrainRequested
+from presence_actors.core.events import DrainCancelled, DrainRequested
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.session.interface import ConnectionLost
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Entry,

@@ -24,8 +24,8 @@ export function runProduct(options, serve, open) {
   return serve({ site: number, addresses, zones, graceMs: graceS * 1_000 }, values)
 }
 
-/** Returns the option `--ttl`, for which the variable RIVAL_TTL_S may stand in. */
-export const ttlOption = (seconds) => ({ ttl: { usual: `${process.env.RIVAL_TTL_S ?? seconds}s`, least: "2s" } })
+/** Returns the option `--ttl`. */
+export const ttlOption = (seconds) => ({ ttl: { usual: `${seconds}s`, least: "2s" } })
 
 function readCommand(known) {
   const names = Object.keys(known)

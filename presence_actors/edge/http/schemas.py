@@ -127,9 +127,7 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     Failure: _meanings(
         target="For a missing permission: the topic in which `action` is forbidden."
     ),
-    TriggerCancelled: _meanings(
-        ended="Whether this call has ended an armed trigger; null if a server of 0.4.0 took it."
-    ),
+    TriggerCancelled: _meanings(ended="Whether this call has ended an armed trigger."),
     **dict.fromkeys(
         (Carried, Chosen, Revoked, TriggerSet, UserActivity),
         _meanings(warning="Only if a time in the body may be meant in another unit."),

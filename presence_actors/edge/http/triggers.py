@@ -38,7 +38,7 @@ class _Named(msgspec.Struct, frozen=True):
 class TriggerCancelled(_Named, frozen=True):
     """A trigger that is not armed any more, if it was."""
 
-    ended: bool | None
+    ended: bool
 
 
 class TriggerSet(_Named, frozen=True):
@@ -60,7 +60,7 @@ async def cancel(call: Call) -> web.Response:
     """End a trigger without a webhook."""
     command = trigger_of(TriggerBody(**call.request.query), call.request.match_info["trigger"])
     result = await call.run(replace(command, cancels=True))
-    return answer(TriggerCancelled(*_names(command), result.ended))
+    return answer(TriggerCancelled(*_names(command), bool(result.ended)))
 
 
 def _names(command: WhenGone) -> tuple[str, str | None, str | None]:

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from presence_actors.core.commands import Command
-from presence_actors.core.effects import InterruptionHappened, WelcomeHappened
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import Phase
+from presence_actors.core.session.interface import InterruptionHappened, WelcomeHappened
 from presence_actors.core.vocabulary import ClientMessage, Err, Intent
 from presence_actors.lab.sim.cluster.world import Client
 from presence_actors.lab.sim.plan import Persona

@@ -25,7 +25,7 @@ __all__ = ["Journal"]
 #: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
 _PARTS: Final = ("core", "lab/sim", "wire")
 #: Incremented whenever the fields of `_Head`, `Options` or `Verdict` change.
-_VERSION: Final = 3
+_VERSION: Final = 4
 _REMEDY: Final = "remove it, or choose another file with --journal"
 
 
@@ -42,8 +42,6 @@ class _Head(msgspec.Struct, frozen=True):
     version: int
     code: str
     options: Options
-    #: A released key. Only earlier releases had a compiled build.
-    compiled: bool = False
 
 
 class Journal:

@@ -218,12 +218,12 @@ def test_a_quick_restart_loses_nobody_and_leaves_no_ghost(runs, rival):
         ("fence.mjs --lease 20", "--lease must be a time such as 30s"),
         ("fence.mjs --lease 5s", "--lease must be at least 6s"),
         ("fence.mjs --members 4", "--members must be 3 or 5"),
-        ("redis.mjs --lease 20s", "Its options, with their defaults: --ttl 45s"),
+        ("redis.mjs --lease 20s", "Its options, with their defaults: --ttl 30s"),
     ],
     ids=range(4),
 )
 def test_a_rival_explains_a_bad_argument(installed, words, error):
     command = ["node", *words.split(), "serve", "0", "127.0.0.1"]
-    options = {"cwd": RIVALS, "env": os.environ | {"RIVAL_TTL_S": "45"}, "timeout": 30}
+    options = {"cwd": RIVALS, "timeout": 30}
     done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     assert (done.returncode, error in done.stderr) == (2, True), done.stderr

@@ -55,7 +55,7 @@ def run(line, out="out", jobs=1):
     )
 
 
-def test_a_copy_of_lww_that_imports_only_the_released_names_gives_the_same_figures():
+def test_a_copy_of_lww_that_imports_only_the_public_names_gives_the_same_figures():
     source = Path(lww.__file__).read_text()
     copy = re.sub(r"presence_actors\.lab\.[\w.]+", "presence_actors.sim.strategy", source)
     Path("lww.py").write_text(copy)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import os
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping
@@ -73,8 +72,6 @@ _ARGUMENT: Final = re.compile(r"[-.]?\w[\w.%+-]*")
 _MIXED: Final = "mixes shares with and without %; give each value its unit, as in 0.1%, 1%"
 #: A setting without a unit is in milliseconds. So many times below its default, it meant seconds.
 _IMPLAUSIBLE: Final = 100
-#: The shipped adapters once took their timeout from such a variable, and still accept it.
-_VARIABLES: Final = "RIVAL_"
 
 
 class Swept(NamedTuple):
@@ -592,17 +589,13 @@ def command_line(experiment: Experiment, swept: Swept | None = None) -> str:
         given.append(["--knob", f"{name}={span_text(span_ms)}"])
     if swept:
         given = [*(one for one in given if _subject(one) != _subject(swept.words)), swept.words]
-    variables = sorted(os.environ.items()) if experiment.systems else []
-    prefix = (
-        f"{name}={shlex.quote(text)} " for name, text in variables if name.startswith(_VARIABLES)
-    )
     words = [
         "presence",
         "experiment",
         experiment.topology,
         *(word for one in given for word in one),
     ]
-    return "".join(prefix) + shlex.join(words)
+    return shlex.join(words)
 
 
 def _subject(words: list[str]) -> str:

@@ -14,26 +14,24 @@ import msgspec
 
 from presence_actors.client.connector import Connector
 from presence_actors.config import Knobs
-from presence_actors.core.effects import (
+from presence_actors.core.events import DeadlineReached
+from presence_actors.core.ids import RequestId
+from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.interface import (
+    AppAsked,
     CloseConnection,
+    ConnectFailed,
+    ConnectionOpened,
     OpenConnection,
     Presence,
     Say,
+    ServerSent,
     SessionEffect,
     SessionEnded,
+    SessionEvent,
     StatusHappened,
     Tell,
 )
-from presence_actors.core.events import (
-    AppAsked,
-    ConnectFailed,
-    ConnectionOpened,
-    DeadlineReached,
-    ServerSent,
-    SessionEvent,
-)
-from presence_actors.core.ids import RequestId
-from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.vocabulary import (
     Bye,

@@ -7,16 +7,17 @@ from functools import partial
 from random import Random
 from typing import Final, assert_never
 
-from presence_actors.core.effects import OpenConnection, SessionEffect
-from presence_actors.core.events import (
-    DeadlineReached,
-    ServerSent,
-    SessionEvent,
-)
+from presence_actors.core.events import DeadlineReached
 from presence_actors.core.ids import (
     NodeName,
 )
 from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.interface import (
+    OpenConnection,
+    ServerSent,
+    SessionEffect,
+    SessionEvent,
+)
 from presence_actors.core.vocabulary import Bye, Goaway, Set, StatusFrame, Sub
 from presence_actors.lab.experiments.ours import (
     Recorder,

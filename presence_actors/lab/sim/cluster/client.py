@@ -6,22 +6,25 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final, Protocol
 
-from presence_actors.core.effects import (
+from presence_actors.core.entries import Meta
+from presence_actors.core.events import DeadlineReached
+from presence_actors.core.grants import Names
+from presence_actors.core.ids import ConnectionId, NodeName, RequestId
+from presence_actors.core.instants import Instant, Now
+from presence_actors.core.session import SessionMachine
+from presence_actors.core.session.interface import (
+    AppAsked,
     CloseConnection,
+    ConnectionLost,
     FetchPermit,
     OpenConnection,
     Presence,
     Resolve,
     Say,
     SessionEffect,
+    SessionEvent,
     Tell,
 )
-from presence_actors.core.entries import Meta
-from presence_actors.core.events import AppAsked, ConnectionLost, DeadlineReached, SessionEvent
-from presence_actors.core.grants import Names
-from presence_actors.core.ids import ConnectionId, NodeName, RequestId
-from presence_actors.core.instants import Instant, Now
-from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Bye, ClientMessage, Err, Ok
 from presence_actors.wire.native import encode_client
 

@@ -47,8 +47,6 @@ from presence_actors.core.events import (
     ClientRefused,
     ClientSent,
     ClusterChanged,
-    ConnectFailed,
-    ConnectionOpened,
     DeadlineReached,
     DiskEvent,
     DrainRequested,
@@ -59,7 +57,6 @@ from presence_actors.core.events import (
     PeerLinked,
     QueryReceived,
     RestoreRequested,
-    ServerSent,
     WorkerEvent,
 )
 from presence_actors.core.gateway import GatewayMachine
@@ -79,6 +76,7 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
+from presence_actors.core.session.interface import ConnectFailed, ConnectionOpened, ServerSent
 from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError, UsageError

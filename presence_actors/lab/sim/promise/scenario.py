@@ -160,7 +160,7 @@ class Promise(Scenario):
         return Violation(invariant=breaches[0].rule, at_ms=breaches[0].at, what=what)
 
     def effects(self) -> list[tuple[str, int]]:
-        """Return the lines that have begun, by the released names of their counters."""
+        """Return the lines that have begun, each as its `FaultKind`."""
         names = {"power-off": "move", "kill": "restart-with-disk", "kill again": "crash"}
         verbs = (
             "kill" + " again" * (one.every_ms > 0) if one.verb.startswith("kill") else one.verb

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from crdt import Row, epoch_resume
-from presence_actors.core.effects import LeaveHappened, Notify, SessionEnded
+from presence_actors.core.effects import Notify
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.webhooks.user_rows import DISPUTED
+from presence_actors.core.session.interface import LeaveHappened, SessionEnded
 from presence_actors.core.values import NOTIFIED_KEY, decode_notified
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.lab.sim.history import CallOutcome, Device, Gone

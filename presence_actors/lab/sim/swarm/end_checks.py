@@ -14,7 +14,6 @@ import msgspec
 
 from crdt import Key, Row
 from crdt.hlc import stamp_wall
-from presence_actors.core.effects import Presence, StatusHappened, ViewHappened
 from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.ids import ShardId, UserId, zone_of
 from presence_actors.core.instants import WallMs
@@ -22,6 +21,7 @@ from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import Phase
+from presence_actors.core.session.interface import Presence, StatusHappened, ViewHappened
 from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.shared.user_status import fold_user, intent_of

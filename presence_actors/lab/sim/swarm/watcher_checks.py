@@ -14,7 +14,10 @@ from typing import Final
 
 from crdt import Origin, Row
 from crdt.hlc import stamp_wall
-from presence_actors.core.effects import (
+from presence_actors.core.entries import entry_ref
+from presence_actors.core.ids import name_of, zone_of
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.session.interface import (
     JoinHappened,
     LeaveHappened,
     Presence,
@@ -22,9 +25,6 @@ from presence_actors.core.effects import (
     UpdateHappened,
     ViewHappened,
 )
-from presence_actors.core.entries import entry_ref
-from presence_actors.core.ids import name_of, zone_of
-from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Entry, Set, Unset, UserStatus
 from presence_actors.lab.sim.history import Device, Gone

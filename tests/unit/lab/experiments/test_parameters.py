@@ -200,11 +200,10 @@ def test_a_list_sweeps_a_value_and_one_line_repeats_that(tmp_path, text, name, f
     assert sweep_of({"topology": topology, **read_flags(flags, knobs)})[1] == experiments
 
 
-def test_the_line_repeats_a_run_with_the_arguments_and_variables_of_an_adapter(monkeypatch):
-    monkeypatch.setenv("RIVAL_TTL_S", "7")
+def test_the_line_repeats_a_run_with_the_arguments_of_an_adapter():
     fields = read_flags({"system": ["slow=./fence.mjs --lease 65s"], "on": "sim"}, [])
     assert command_line(experiment_of({"topology": "halves", **fields})) == (
-        "RIVAL_TTL_S=7 presence experiment halves --on sim --seed 0 --strategies ours "
+        "presence experiment halves --on sim --seed 0 --strategies ours "
         "--systems 'slow=./fence.mjs --lease 65s'"
     )
 
