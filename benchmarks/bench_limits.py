@@ -52,7 +52,7 @@ def _server(folder: Path) -> Iterator[tuple[str, Processes]]:
     (key := folder / "key").touch(0o600)
     key.write_bytes(_KEY)
     command = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
-    command += ["--port=0", f"--jwt-key-file={key}", "--log-level=error"]
+    command += ["--port=0", "--open", f"--jwt-key-file={key}", "--log-level=error"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         try:

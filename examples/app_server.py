@@ -3,7 +3,7 @@
 You will see a door join a room without a socket, alice's school set her status to "in class", and
 alice leave because she was kicked, with the reason that she receives.
 
-    presence up
+    presence up --dev
     python examples/app_server.py [ws://127.0.0.1:4000]
 """
 

@@ -2,7 +2,7 @@
 
 You will see, from alice's side, bob join the lobby on his phone, become busy, and leave.
 
-    presence up
+    presence up --dev
     python examples/hello_presence.py [ws://127.0.0.1:4000]
 """
 

@@ -3,7 +3,7 @@
 You will see dana's status as her laptop, phone and watch come online, two of them change their
 status, her intent overrides them, her laptop changes its text, and all three disconnect.
 
-    presence up
+    presence up --dev
     python examples/many_devices.py [ws://127.0.0.1:4000]
 """
 

@@ -3,7 +3,7 @@
 You will see the whole team offline at first, then a line whenever a member comes online, sets an
 activity, or goes offline again. A status ends in `?` while the service cannot confirm it.
 
-    presence up
+    presence up --dev
     python examples/watch_team.py [ws://127.0.0.1:4000]
 """
 

@@ -15,7 +15,7 @@ export interface ServerOptions {
   times?: "default" | "quick"
   /** Shorter times, such as `{ grace_connection: "200ms" }`. */
   knobs?: { [name: string]: string | number }
-  /** Further flags of `presence serve`, such as `["--closed"]`. */
+  /** Further flags of `presence serve`, such as `["--open"]`. */
   flags?: string[]
   /** The program and its first arguments, such as `["uv", "run", "presence"]`. Default: `["presence"]`. */
   command?: string[]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
@@ -50,7 +50,7 @@ FOREVER_MS: Final = 36_500 * 86_400_000
 
 _PORT_LAST: Final = 65_535
 #: A default that depends on other fields. `__post_init__` replaces it at once.
-_DERIVED: Final = cast("int", msgspec.UNSET)
+_DERIVED: Final[Any] = msgspec.UNSET
 _COUNT_DEFAULT: Final = 2
 _HORIZON_MS: Final = 3_600_000
 _LEASE_MS: Final = 20_000
@@ -507,8 +507,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     link_tls_inside: bool = False
     #: Whether HTTP reads require an app server's token with the read scope.
     reads_need_scope: bool = False
-    #: Whether a token without permissions opens nothing instead of its whole namespace.
-    closed: bool = False
+    #: Whether to run without a key for tokens, on loopback. Anyone can then be any user.
+    dev: bool = False
+    #: Whether a token without permissions opens its whole namespace instead of nothing.
+    open: bool = False
+    #: The opposite of `open`: true unless that or `dev` is given.
+    closed: bool = _DERIVED
     #: The address of the public keys of one's own tokens and permits, or a file at the same path on
     #: each machine; empty for none.
     jwt_public_keys: str = ""
@@ -550,6 +554,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         if self.times not in list(Times):
             raise ConfigError("times", self.times, f"must be one of {', '.join(Times)}")
         msgspec.structs.force_setattr(self, "times", Times(self.times))
+        if self.closed is _DERIVED:
+            # It is stored, because release 0.5.0 reads only this field if an upgrade is taken back.
+            msgspec.structs.force_setattr(self, "closed", not (self.open or self.dev))
         if self.knobs is _KNOBS_OF_TIMES:
             msgspec.structs.force_setattr(self, "knobs", self.times.knobs())
         given = [count for count in (self.workers, self.gateways) if count is not _DERIVED]
@@ -572,6 +579,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Return the default, which a pool has only until its machines are counted."""
         has_replicas = self.nodes_per_machine and self.replicas is not _DERIVED
         return max(_COUNT_DEFAULT, self.replicas if has_replicas else 0)
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether `closed` is false without `open` or `dev`, which was the default of 0.5.0."""
+        return not (self.closed or self.open or self.dev)
 
     @property
     def pool_port(self) -> int | None:
@@ -623,6 +635,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             )
         for text in self.proxies:
             parse_network("proxies", text)
+        for name in ("open", "dev"):
+            if self.closed and getattr(self, name):
+                raise ConfigError("closed", self.closed, f"cannot be combined with {name}")
         self._check_pool()
         self._check_links()
         self._check_labels()

@@ -67,12 +67,12 @@ class Server:
         port: The first of their consecutive ports; 0 for any free ones.
         data: A folder that keeps intents and last-seen times. By default no file is written.
         token_key: The secret that signs tokens, by default a random one. With None, the server
-            accepts `dev:NAME`.
+            is in development mode, and accepts `dev:NAME`.
         webhook_key: The secret that signs the requests to `webhook`, by default a random one.
         allowed_origins: Web origins that may connect, in addition to the server's own.
         open_shards: Whether to start even if a file in `data` is damaged or missing. Its invisible
             users then show, and its blocks and revocations are gone.
-        options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `closed`. With
+        options: Other fields of `ClusterConfig`, such as `knobs`, `webhook` or `open`. With
             `times="quick"`, those of `knobs` that differ from their defaults override the preset.
             `webhook=True` turns webhooks on, and leaves their URL to `set_webhook`.
     """
@@ -93,6 +93,8 @@ class Server:
             raise UsageError(f"nodes = {nodes}: must be at least 1")
         folder = None if data in (None, NO_DATA) else str(Path(data).expanduser().absolute())
         options = {"metrics_port": 0, **options, "faults": True}
+        if token_key is None and not (options.get("jwt_public_keys") or options.get("idp")):
+            options.setdefault("dev", True)
         if options.get("webhook") is True:
             options["webhook"] = _NO_RECEIVER
         self._config = ClusterConfig(nodes=nodes, port=port, data=folder or NO_DATA, **options)
@@ -236,16 +238,16 @@ class Server:
         profile: Mapping[str, object] | None = None,
         **options: Any,  # noqa: ANN401  # by option
     ) -> blocking.PresenceClient:
-        """Return a user's blocking client of one node, for a `with` block. It may see everything.
+        """Return a user's blocking client of one node, for a `with` block. It may do everything.
 
         Takes the options of `presence_actors.client.blocking.connect`, such as `device`, and the
-        arguments of `token`, such as `keep`. With rooms or users, it may see only those.
+        arguments of `token`, such as `keep`. With rooms or users, it has only those.
         """
         url = self.urls[self._zone.require_node(node)]
         names = inspect.signature(self.backend.token).parameters.keys() & options.keys()
         claims = {name: options.pop(name) for name in names}
-        if self._config.closed and all(claims.get(name) is None for name in _PERMISSIONS):
-            claims |= {"join": ["*"], "users": ["*"]}
+        if self.token_key and all(claims.get(name) is None for name in _PERMISSIONS):
+            claims |= {"join": ["*"], "say": ["*"], "users": ["*"]}
         token = partial(self.backend.token, user, profile=profile, **claims)
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})

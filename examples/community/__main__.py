@@ -27,7 +27,7 @@ with NamedTemporaryFile(buffering=0) as key_file:
     key_file.write(key)
     # With --stdin, the server ends when this program does.
     serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json", "--stdin"]
-    serve += ["--closed", f"--jwt-key-file={key_file.name}", "--log-level=error"]
+    serve += [f"--jwt-key-file={key_file.name}", "--log-level=error"]
     serve += [f"--origin=http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
     with Popen(serve, stdin=PIPE, stdout=PIPE) as server:  # noqa: S603  # our own command
         if not (ready := server.stdout and server.stdout.readline()):

@@ -100,7 +100,7 @@ def load(here: Here, me: Me) -> dict[str, object]:
 
 @api.get("/token", response_class=PlainTextResponse)
 def token(here: Here, me: Me) -> str:
-    """Sign who the caller is everywhere. Under `--closed`, this alone opens nothing."""
+    """Sign who the caller is everywhere. This alone opens nothing."""
     return here.presence.token(me.id, profile={"name": me.name, "avatar": me.avatar}, ttl_s=TTL_S)
 
 

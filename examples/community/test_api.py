@@ -7,8 +7,6 @@ from examples.community.api import ROOM, create_app
 from presence_actors import Join, Update
 from presence_actors.client.blocking import connect
 
-pytestmark = pytest.mark.presence_server(closed=True)
-
 
 @pytest.fixture
 def pushes():

@@ -27,7 +27,7 @@ with TemporaryDirectory() as folder, contextlib.suppress(KeyboardInterrupt):
         Path(folder, name).touch(mode=0o600)
         Path(folder, name).write_text(key)
     # With --stdin, the server ends when this program does.
-    serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin", "--closed"]
+    serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
     serve += [f"--port={port + 1}", "--metrics-port=off", "--log-level=error"]
     serve += [f"--jwt-key-file={folder}/TOKEN_KEY", f"--webhook-key-file={folder}/WEBHOOK_KEY"]
     serve += [f"--webhook=http://127.0.0.1:{port}/api/presence"]

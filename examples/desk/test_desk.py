@@ -175,7 +175,7 @@ class Office(contextlib.ExitStack):
     def start_service(self):
         webhook = f"{self.url}/api/presence"
         self.cluster = Cluster.start(
-            ClusterConfig(nodes=2, port=self.ports[0], webhook=webhook, closed=True, faults=True),
+            ClusterConfig(nodes=2, port=self.ports[0], webhook=webhook, faults=True),
             state_dir=self.folder / "state",
             token_key=TOKEN_KEY.encode(),
             webhook_key=WEBHOOK_KEY.encode(),

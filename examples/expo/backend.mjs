@@ -9,7 +9,7 @@ import { startServer } from "presence-actors/server/testing"
 const PLAYERS = ["ann", "ben", "cho"]
 const [gatewayPort = "4000", backendPort = "8000"] = process.argv.slice(2)
 
-const service = await startServer({ flags: ["--closed", "--port", gatewayPort] })
+const service = await startServer({ flags: ["--port", gatewayPort] })
 
 const backend = createServer(async (request, response) => {
   // This stands in for a login. Take the user from your own session instead.

@@ -38,7 +38,7 @@ export class Cluster {
     const folder = mkdtempSync(join(tmpdir(), "presence-"))
     if (key) {
       writeFileSync(join(folder, "key"), key, { mode: 0o600 })
-      flags.push("--jwt-key-file", join(folder, "key"))
+      flags.push("--open", "--jwt-key-file", join(folder, "key"))
     }
     const options = { cwd: ROOT, stdio: ["pipe", "pipe", "inherit"] }
     cluster.process = spawn(PYTHON, ["-m", "presence_actors.cli", "serve", ...flags], options)

@@ -54,7 +54,7 @@ class Settings(Portable, frozen=True, kw_only=True):
     link_secret: Secret
     #: With `config.link_tls`: authenticates links within the zone, since other zones lack it.
     zone_secret: Secret = msgspec.field(default_factory=lambda: Secret(secrets.token_bytes(32)))
-    #: The key of client tokens. Without this or public keys, gateways are open on loopback.
+    #: The key of client tokens.
     token_key: Secret | None = None
     #: A second such key, which is accepted during a change.
     old_token_key: Secret | None = None
@@ -90,6 +90,16 @@ class Settings(Portable, frozen=True, kw_only=True):
         """The secrets that verify tokens, in the order of `TokenVerifier.of`."""
         keys = (self.token_key, self.old_token_key, self.idp_key)
         return [None if key is None else key.value for key in keys]
+
+    @property
+    def has_own_key(self) -> bool:
+        """Whether gateways accept tokens that the operator's backend signs."""
+        return bool(self.token_key or self.config.jwt_public_keys)
+
+    @property
+    def has_key(self) -> bool:
+        """Whether gateways verify tokens, be they only those of an identity provider."""
+        return self.has_own_key or self.config.idp is not None
 
 
 def namespace_of(zone: str) -> str:

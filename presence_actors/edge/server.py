@@ -100,7 +100,7 @@ class EdgeServer:
         pool: In a pool, the port to listen on as well, while the gateway is ready.
 
     Raises:
-        ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
+        ConfigError: There is no key and the host is not loopback, or an origin is invalid.
     """
 
     def __init__(  # noqa: PLR0913  # a server is made once, from configuration
@@ -124,7 +124,7 @@ class EdgeServer:
         gateway_urls: Callable[[], Iterable[str]] = tuple,
         pool: Pool | None = None,
     ) -> None:
-        if driver.verifier.is_open and not is_loopback(host):
+        if driver.verifier.is_dev and not is_loopback(host):
             raise ConfigError(
                 "host",
                 host,
@@ -135,7 +135,7 @@ class EdgeServer:
         self._host = host
         self._port = port
         self._pool = pool
-        origins = check_origins(allowed_origins, is_open=driver.verifier.is_open)
+        origins = check_origins(allowed_origins, is_dev=driver.verifier.is_dev)
         cors = CorsPolicy(origins, gateway_urls)
         self._proxies = Proxies(proxies)
         self._lease_ms = lease_ms
@@ -165,7 +165,7 @@ class EdgeServer:
             broadcasts=Broadcasts(api, cors),
             probes=Probes(api),
             status=status or StatusApi(),
-            pages=Pages(cors.gateway_origins, is_open=driver.verifier.is_open),
+            pages=Pages(cors.gateway_origins, is_dev=driver.verifier.is_dev),
         )
         self._library = sockets
         self._runner: web.AppRunner | None = None
@@ -281,9 +281,9 @@ class EdgeServer:
 
     @web.middleware
     async def _admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if self._driver.verifier.is_open and not is_loopback_host(request.headers.get("Host")):
+        if self._driver.verifier.is_dev and not is_loopback_host(request.headers.get("Host")):
             return failure(FOREIGN_HOST.status, FOREIGN_HOST.code, FOREIGN_HOST.message)
-        is_unguarded = self._driver.verifier.is_open and request.path not in _WITHOUT_USER_TOKEN
+        is_unguarded = self._driver.verifier.is_dev and request.path not in _WITHOUT_USER_TOKEN
         if is_unguarded and is_from_afar(request.headers):
             return failure(FOREIGN_CLIENT.status, FOREIGN_CLIENT.code, FOREIGN_CLIENT.message)
         if not _is_utf8(request.raw_path):

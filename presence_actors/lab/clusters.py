@@ -155,11 +155,13 @@ def scratch_cluster(
     """Run a cluster that cannot collide with another one on this machine.
 
     Args:
-        token_key: The key of the clients' tokens. None for development mode.
+        token_key: The key of the clients' tokens, which need no permissions. None for development
+            mode.
         webhook_key: The key that signs webhooks, if `fields` has their URL.
         fields: The fields of `ClusterConfig` that differ from the defaults of `presence up`.
     """
     port = free_ports(_SCRATCH_PORTS)
+    fields = {"dev" if token_key is None else "open": True, **fields}
     config = ClusterConfig(zone=SCRATCH_ZONE, port=port, metrics_port=0, **fields)
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         states = Path(folder)

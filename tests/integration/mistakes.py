@@ -44,7 +44,7 @@ class App:
         self.stack.push_async_callback(runner.cleanup)
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         url = f"http://127.0.0.1:{runner.addresses[0][1]}/hook"
-        server = Server(nodes=2, token_key=KEY, webhook_key=HOOK_KEY, webhook=url, closed=True)
+        server = Server(nodes=2, token_key=KEY, webhook_key=HOOK_KEY, webhook=url)
         self.server = await self.stack.enter_async_context(server)
         self.http = await self.stack.enter_async_context(aiohttp.ClientSession())
         self.kit = self.kit_of("default")

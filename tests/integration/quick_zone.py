@@ -18,7 +18,7 @@ QUICK = Knobs(
 
 
 class QuickZone(OneProcessZone):
-    """Workers and gateways apart, open unless there is a key. `webhook` is a URL and a key."""
+    """Workers and gateways apart. Any token opens everything. `webhook` is a URL and a key."""
 
     def __init__(
         self,
@@ -42,6 +42,8 @@ class QuickZone(OneProcessZone):
             knobs=knobs,
             limits=abuse or AbuseLimits(),
             webhook=webhook[0],
+            dev=not token_key,
+            open=bool(token_key),
         )
         settings = Settings(
             config=config,

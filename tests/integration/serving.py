@@ -28,12 +28,19 @@ class Served(NamedTuple):
 
 
 @contextlib.contextmanager
-def serving(*flags, folder=None, **environment):
-    """Yield a server that is ready; a throwaway one unless the flags give a port."""
+def serving(*flags, folder=None, dev=True, **environment):
+    """Yield a server that is ready; a throwaway one unless the flags give a port.
+
+    Without a key it gets `--dev`, unless `dev` is false.
+    """
     command = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
+    flags = [*map(str, flags)]
+    has_port = any(flag.startswith("--port") for flag in flags)
+    if dev and has_port and not any(flag.startswith(("--jwt", "--config")) for flag in flags):
+        command.append("--dev")
     # Leaving the block closes the server's standard input, and waits for its exit.
     with subprocess.Popen(
-        [*command, "--port=0", *map(str, flags)],
+        [*command, "--port=0", *flags],
         cwd=folder,
         env={**os.environ, **environment},
         stdin=subprocess.PIPE,

@@ -53,12 +53,14 @@ def two_zones(
 
     Both consist of nodes, unless `apart` gives zone `a` separate workers and gateways.
     """
+    access = {"open" if token_key else "dev": True}
     config = ClusterConfig(
         nodes=0 if apart else 2,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
         knobs=REAL_KNOBS,
+        **access,
     )
     a = Cluster.start(config, state_dir=states / "a", token_key=token_key, tied=True)
     try:
@@ -69,6 +71,7 @@ def two_zones(
             port=first_of_free_ports(2),
             faults=True,
             knobs=REAL_KNOBS,
+            **access,
         )
         b = ClusterProcess.start(config, state_dir=states / "b", token_key=token_key)
         try:

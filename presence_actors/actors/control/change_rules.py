@@ -114,9 +114,9 @@ def require_same_tokens(running: Sequence[Settings], wanted: Settings) -> None:
     Raises:
         UsageError: The key in use would be refused, or tokens would become necessary.
     """
-    if all(map(_is_open, running)) and not _is_open(wanted):
+    if wanted.has_key and not any(settings.has_key for settings in running):
         raise UsageError(
-            "the gateways are open, and their clients have no tokens to reconnect with",
+            "the gateways have no key, and their clients have no tokens to reconnect with",
             remedy="to disconnect them, add --refuse-old-tokens",
         )
     for key in (settings.token_key for settings in running):
@@ -191,10 +191,6 @@ def require_no_split(
             f"--secret-file drops a link secret, and zone {other} is out of contact",
             remedy=f"wait for that zone, or run: {command_for(zone, f'retire-zone {other}')}",
         )
-
-
-def _is_open(settings: Settings) -> bool:
-    return not (settings.token_key or settings.config.jwt_public_keys or settings.config.idp)
 
 
 def _fingerprints(settings: Settings) -> set[str]:

@@ -17,7 +17,7 @@ from presence_actors.actors.local.state_folder import (
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import ZoneId
-from presence_actors.edge.auth.headers import check_origins
+from presence_actors.edge.auth.headers import check_origins, is_loopback_host
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.certificates import load_credentials
@@ -196,16 +196,44 @@ def require_valid_edge(settings: Settings) -> None:
     config = settings.config
     verifier = TokenVerifier.of(config, *settings.token_keys)
     verifier.check_files()
-    check_origins(settings.allowed_origins, is_open=verifier.is_open)
-    if verifier.is_open and not is_loopback(config.host):
-        raise ConfigError(
-            "host",
-            config.host,
-            "needs --jwt-key-file: without a key a client can claim any identity, so gateways "
-            "listen on a loopback address only",
-        )
+    _require_chosen_access(settings)
+    check_origins(settings.allowed_origins, is_dev=config.dev)
     if config.faults and not is_loopback(config.link_host):
         raise ConfigError("faults", True, "requires --link-host to be a loopback address")  # noqa: FBT003
+
+
+def _require_chosen_access(settings: Settings) -> None:
+    """Refuse settings that would let clients in, or open rooms, without anyone having said so."""
+    config = settings.config
+    if not (settings.has_key or config.dev):
+        raise UsageError(
+            "no key for tokens is given",
+            remedy="pass --jwt-key-file (in Python, token_key), or for development on this machine "
+            "--dev (dev=True), with which anyone can be any user; "
+            "see CHANGELOG.md#choose-a-key-or-development-mode",
+        )
+    if settings.has_key and config.dev:
+        raise ConfigError("dev", config.dev, "cannot be combined with a key for tokens; remove one")
+    public = config.public_url.split("/")[2].replace("{n}", "0") if config.public_url else ""
+    is_remote = {
+        "host": not is_loopback(config.host),
+        "public_url": public and not is_loopback_host(public),
+    }
+    for name in is_remote if config.dev else ():
+        if is_remote[name]:
+            raise ConfigError(
+                name,
+                getattr(config, name),
+                "needs --jwt-key-file in place of --dev: without a key a client can claim any "
+                "identity, so gateways serve a loopback address only",
+            )
+    if settings.has_own_key and config.is_undecided:
+        raise ConfigError(
+            "closed",
+            config.closed,
+            "no longer lets a token without permissions open everything; write open = true to keep "
+            "that, or else closed = true; see CHANGELOG.md#name-what-a-token-opens",
+        )
 
 
 def require_usable_data(folder: Path | None, zone: str) -> None:

@@ -2,7 +2,7 @@
 
 The gateway comes from `--url`, ``$PRESENCE_URL`` or the cluster started on this machine, in that
 order. Without `--token`, a token is signed with the key from `--key-file`, ``$PRESENCE_JWT_KEY`` or
-that cluster, in that order. Without a key the token is ``dev:NAME``, which an open gateway accepts.
+that cluster, in that order. Without a key the token is ``dev:NAME``, for development mode.
 """
 
 from __future__ import annotations
@@ -270,6 +270,5 @@ def _http_error(url: str, status: int, body: bytes) -> PresenceError:
 def no_gateway(urls: list[str], reason: str) -> PresenceError:
     """Return the error for gateways that do not answer."""
     return PresenceError(
-        f"no gateway answers at {', '.join(urls)} ({reason}); start one with: presence up, "
-        "or presence serve"
+        f"no gateway answers at {', '.join(urls)} ({reason}); start one with: presence serve --dev"
     )

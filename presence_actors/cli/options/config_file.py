@@ -11,7 +11,7 @@ import typer
 
 from presence_actors.cli.options.table import BY_NAME, OFF, OPTIONS
 from presence_actors.cli.options.toml_file import Entry, KeyPath, plain_name, read_entries
-from presence_actors.cli.options.values import KNOB, LIMIT, TOKEN_KEYS, Value, Values, located
+from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located
 from presence_actors.cli.quantities import span_text, unit_warning
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
@@ -59,8 +59,8 @@ def read_config_file(path: Path) -> Values:
         if key in spellings:
             raise UsageError(f"{where}: {spelling} repeats {spellings[key]}", remedy="remove one")
         spellings[key] = spelling if line is None else f"{spelling} of line {line}"
-        # An empty text, as from a template, leaves the default. An empty key is judged later.
-        if value != "" or key in TOKEN_KEYS:
+        # An empty text, as from a template, leaves the default.
+        if value != "":
             warning = unit_warning(key_path[-1], str(given)) if key.startswith(KNOB) else ""
             values[key] = Value(value, where, warning and f"{where}: {warning}")
     if "nodes" in values and values.keys() & {"workers", "gateways"}:

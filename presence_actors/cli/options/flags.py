@@ -13,7 +13,6 @@ import typer
 from presence_actors.cli.options.config_file import ConfigFile, find_keys, read_config_file
 from presence_actors.cli.options.table import BY_NAME, OPTIONS, Option
 from presence_actors.cli.options.values import (
-    TOKEN_KEYS,
     GivenOptions,
     Value,
     environment_values,
@@ -95,17 +94,10 @@ def given_options(
     in_file = {} if config is None else read_config_file(config)
     lower = in_file | environment_values(os.environ, overridden=typed)
     cleared = frozenset(_unset_keys(unset, typed))
-    empty = {key: one for key, one in in_file.items() if one.value == ""}
-    dropped = cleared | empty.keys()
-    values = overlaid({key: value for key, value in lower.items() if key not in dropped}, typed)
+    values = overlaid({key: value for key, value in lower.items() if key not in cleared}, typed)
     return GivenOptions(
         values,
-        file_keys=None if config is None else tuple(key for key in in_file if key not in empty),
-        empty_keys={
-            key: one
-            for key, one in (empty | values).items()
-            if key in TOKEN_KEYS and key not in cleared and one.value == ""
-        },
+        file_keys=None if config is None else tuple(in_file),
         unset=cleared,
         file=config,
     )
@@ -141,7 +133,8 @@ def _is_given(context: typer.Context, name: str) -> bool:
 
 def _flag(option: Option, *, shows_default: bool) -> inspect.Parameter:
     default = field_of(_DEFAULTS, option)
-    flag = f"--{option.dashed}" + (f"/--no-{option.dashed}" if default is True else "")
+    has_negation = default is True and option.shows_default
+    flag = f"--{option.dashed}" + (f"/--no-{option.dashed}" if has_negation else "")
     if not (shows_default and option.shows_default) or default in ("", []):
         default = None
     if option.kind.flag_type is str and default is not None:

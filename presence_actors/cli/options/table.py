@@ -310,7 +310,9 @@ OPTIONS: Final = (
     Option(
         "jwt_public_keys", KEY_SOURCE, "Public keys of your own tokens and permits: a JWKS, or PEM."
     ),
-    Option("closed", SWITCH, "A token without permissions opens no room and no user."),
+    Option("dev", SWITCH, "Run without a key, on loopback: the token dev:NAME is any user."),
+    Option("open", SWITCH, "A token without permissions opens its whole namespace."),
+    Option("closed", SWITCH, "A token opens only what it names; the default.", shows_default=False),
     _provider("idp_jwks", "jwks", KEY_SOURCE, "The provider's keys, or its discovery document."),
     Option(
         "idp_key_file",

@@ -10,7 +10,6 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -27,7 +26,6 @@ from presence_actors.config import (
     parse_limits,
 )
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.runtime.tcp import is_loopback
 
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Settings
@@ -35,9 +33,10 @@ if TYPE_CHECKING:
 KNOB: Final = "knob."
 LIMIT: Final = "limit."
 #: The options of which any one ends development mode.
-TOKEN_KEYS: Final = ("jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file")
+_TOKEN_KEYS: Final = ("jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file")
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
 _TIMES_VARIABLE: Final = "PRESENCE_TIMES"
+_ACCESS: Final = ("open", "closed")
 _APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
 _STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
@@ -112,6 +111,7 @@ def values_of(settings: "Settings") -> Values:
     config = settings.config
     implied: tuple[str, ...] = _APART if config.nodes else ("nodes",)
     implied += ("nodes",) if config.nodes_per_machine else (_POOL,)
+    implied += () if config.is_undecided else ("closed",)
     values = {
         option.name: Value(field_of(settings, option))
         for option in _STORED
@@ -129,8 +129,11 @@ def _with_times(config: ClusterConfig, times: Times) -> Knobs:
 
 
 def overlaid(lower: Values, upper: Values) -> Values:
-    """Return the values of both. If `upper` chooses nodes or processes apart, that form counts."""
+    """Return the values of both. Where options are alternatives, the choice of `upper` counts."""
+    chosen = {key for key, given in upper.items() if given.value}
     replaced = {
+        *(_ACCESS if upper.keys() & _ACCESS or "dev" in chosen else ()),
+        *(("dev",) if chosen & {*_TOKEN_KEYS} else ()),
         *(_APART if "nodes" in upper else ()),
         *(("nodes",) if upper.keys() & _APART else ()),
         *(("nodes", *_APART) if upper.get(_POOL, Value(0)).value else ()),
@@ -148,8 +151,6 @@ class GivenOptions:
     #: The keys that go back to their defaults.
     unset: frozenset[str] = frozenset()
     file: Path | None = None
-    #: Those of `TOKEN_KEYS` that were given as an empty text.
-    empty_keys: Values = dataclasses.field(default_factory=dict)
 
     @property
     def zone(self) -> str:
@@ -259,26 +260,9 @@ class GivenOptions:
         # A key that a flag overrides does not come from the file.
         file_keys = [key for key in base.file_keys if key not in self.values]
         file_keys += [key for key, given in self.values.items() if given.where]
-        settings = msgspec.structs.replace(
+        return msgspec.structs.replace(
             base, config=config, key_files=key_files, file_keys=tuple(file_keys), **fields
         )
-        if read_secrets:
-            self._require_meant_to_be_open(settings)
-        return settings
-
-    def _require_meant_to_be_open(self, settings: "Settings") -> None:
-        """Refuse an empty key behind a proxy. It is the trace of a template, and not a choice."""
-        config = settings.config
-        if any(settings.token_keys) or config.jwt_public_keys or config.idp:
-            return
-        for name, given in self.empty_keys.items():
-            if config.proxies or not _is_local(config.public_url):
-                beside = "proxy" if config.proxies else "public_url"
-                constraint = (
-                    f"must not be empty beside {beside}, because without a key anyone who reaches "
-                    "the proxy can be any user; give a key, or for development leave it out"
-                )
-                raise located(given.where, ConfigError(name, "", constraint))
 
 
 def _has_derived_lease(settings: "Settings") -> bool:
@@ -287,13 +271,6 @@ def _has_derived_lease(settings: "Settings") -> bool:
     followed = Knobs(unreachable_ms_max=knobs.unreachable_ms_max)
     is_default = knobs.unreachable_ms_max == Knobs().unreachable_ms_max
     return knobs.lease_ms == (Knobs() if is_default else followed).lease_ms
-
-
-def _is_local(public_url: str) -> bool:
-    with contextlib.suppress(ValueError):
-        host = urlsplit(public_url).hostname or "localhost"
-        return is_loopback(host) or host.endswith(".localhost")
-    return False
 
 
 def located(where: str, error: ConfigError | UsageError) -> ConfigError | UsageError:
@@ -425,6 +402,8 @@ def _flags(
         name = key.rpartition(".")[2]
         if key == _RELEASE or (key in given.values and given.values[key].where):
             continue
+        if key == "closed" and key not in given.values:
+            continue  # Nobody has chosen, so the restart is to ask.
         if key in _SIZES:
             yield from (f"--{key}", str(values[key].value)) if key in values else ()
         elif key not in given.values:

@@ -91,13 +91,6 @@ def print_warnings(given: GivenOptions, settings: "Settings") -> None:
     verifier.check_files()
     about_values = [value.warning for value in given.values.values() if value.warning]
     config = settings.config
-    is_public = config.public_url or config.proxies
-    has_tokens = settings.token_key or config.jwt_public_keys or config.idp
-    if is_public and has_tokens and not config.closed and "closed" not in given.values:
-        about_values.append(
-            "a token without permissions opens every room and user of its namespace; pass "
-            "--closed, or write closed = false in the configuration file if you want that"
-        )
     if given.address is None:
         about_values += unread_records_warnings(config, state_folder_of(config.zone))
     for warning in (*about_values, *asyncio.run(verifier.probe())):

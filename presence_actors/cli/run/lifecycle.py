@@ -80,9 +80,7 @@ def up(
             cluster = _start(
                 requested, given, machines, wait=wait, timeout_s=timeout_s, tied=foreground
             )
-        announce = partial(
-            _print_started, cluster, has_key=requested.token_key is not None, waited=wait
-        )
+        announce = partial(_print_started, cluster, waited=wait)
         unread = _unread(cluster) if wait else None
         if foreground:
             if unread:
@@ -195,7 +193,7 @@ def _unread(cluster: "Cluster") -> str | None:
     )
 
 
-def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
+def _print_started(cluster: "Cluster", *, waited: bool) -> None:
     from presence_actors.actors.health.racks import judge_racks
     from presence_actors.actors.local.addresses import is_wildcard
     from presence_actors.actors.local.state_folder import command_for
@@ -203,7 +201,7 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
 
     config, urls = cluster.config, cluster.gateway_urls
     say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
-    if urls and not (has_key or config.jwt_public_keys or config.idp):
+    if urls and config.dev:
         say(f"open to all users of this machine; console: http{urls[0].removeprefix('ws')}/")
     elif urls:
         say(f"for a link to the console, run: {command_for(config.zone, 'console')}")

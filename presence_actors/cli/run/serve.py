@@ -91,7 +91,7 @@ def serve(
     """
     import uvloop
 
-    settings = _settings(given, faults=stdin)
+    settings = _settings(given, stdin=stdin)
     raise_descriptor_limit()
     with given.located_errors():
         print_warnings(given, settings)
@@ -101,7 +101,7 @@ def serve(
         raise PresenceError(f"the server has stopped, and has lost {zone.lost}")
 
 
-def _settings(given: GivenOptions, *, faults: bool) -> "Settings":
+def _settings(given: GivenOptions, *, stdin: bool) -> "Settings":
     from presence_actors.actors.settings import Secret
 
     values = {"nodes": Value(1), **given.values}
@@ -114,11 +114,14 @@ def _settings(given: GivenOptions, *, faults: bool) -> "Settings":
         values = {"data": Value(NO_DATA), "metrics_port": Value(0), **values}
         del values["port"]
     settings = dataclasses.replace(given, values=values).settings()
+    if is_throwaway and stdin and not (settings.has_key or values.keys() & {"dev", "closed"}):
+        # A test's child process, on a port that no proxy knows.
+        settings = dataclasses.replace(given, values=values | {"dev": Value(value=True)}).settings()
     config, folder = settings.config, state_folder_of(given.zone)
     data_folder = folder.data_folder(config)
     return replace(
         settings,
-        config=replace(config, port=0 if is_throwaway else config.port, faults=faults),
+        config=replace(config, port=0 if is_throwaway else config.port, faults=stdin),
         link_secret=Secret(settings.link_secret.value or secrets.token_bytes(32)),
         data_folder=None if data_folder is None else str(data_folder),
         default_log_folder=None if is_throwaway else str(folder.log_folder()),
@@ -197,7 +200,7 @@ def _announce(zone: "OneProcessZone", settings: "Settings", *, as_json: bool) ->
         print_json({"url": urls[0], "http_url": page, "urls": urls, "metrics_urls": metrics})
         return
     say(f"serving at {', '.join(urls)}; stop with Ctrl-C")
-    if not (settings.token_key or config.jwt_public_keys or config.idp):
+    if config.dev:
         say(f"open to all users of this machine; console: {page}/")
     elif config.port:
         say(f"for a link to the console, run: {command_for(config.zone, 'console')}")

@@ -113,11 +113,11 @@ class Claims(PermissionClaims, frozen=True):
         if self.presence_profile:
             check_profile(self.presence_profile)
 
-    def identity(self, *, closed: bool) -> Identity:
-        """Return the bearer of a login token. See `TokenVerifier` for `closed`."""
+    def identity(self, *, is_open: bool) -> Identity:
+        """Return the bearer of a login token. See `TokenVerifier` for `is_open`."""
         scopes = known_scopes(self.scope.split(" "))
         grants = self._short_lived_grants(Names.matching)
-        if grants is None and closed and Scope.READ not in scopes:
+        if grants is None and not is_open and Scope.READ not in scopes:
             grants = Grants()
         return Identity(
             Namespace(self.ns),

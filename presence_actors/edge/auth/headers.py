@@ -1,7 +1,7 @@
 """Checks the Origin, Host and Authorization headers, without the libraries that JWTs need.
 
 A browser sends the page's origin with every WebSocket request and scripts cannot change it, so a
-comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
+comparison prevents cross-site WebSocket hijacking. A gateway without a key trusts every client that
 reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
 page rebound to 127.0.0.1 still sends its own host name. A proxy may send a loopback name for any
 client, so the addresses that it reports must be loopback too.
@@ -40,8 +40,10 @@ _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _FORWARDED_CLIENT: Final = re.compile(r'\bfor="?([^",;\s]+)', re.IGNORECASE)
 #: Admits every origin, also `file://` and `null`. Any site can make a frame that sends `null`.
 _ANY: Final = "*"
-#: An origin whose host has only plain labels, so that each of its dots begins a parent domain.
-_WITH_LABELS: Final = re.compile(r"(https?)://((?:[a-z0-9_-]{1,63}\.){1,32})([a-z0-9-]+(?::\d+)?)")
+#: A pattern has one `*`, in the first label of its host.
+_PATTERN: Final = re.compile(
+    r"https?://[a-z0-9_-]*\*[a-z0-9_-]*\.([a-z0-9_.-]*[a-z][a-z0-9-]*)(:\d+)?"
+)
 _ORIGIN: Final = re.compile(r"(?!wss?:|file:|ftp:)[a-z][a-z0-9+.-]*://[^\s/\\?#@*,;$%\"'<>{}]+")
 
 
@@ -103,64 +105,77 @@ def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[
 
     A request without an origin is not from a browser, so only its token counts. Otherwise the
     origin must be this server (with either scheme, since a proxy may terminate TLS), or match an
-    entry of `allowed`: exactly, or as a subdomain of a pattern.
+    entry of `allowed`. A default port does not count: React Native sends it, and browsers do not.
 
-    >>> origin_allowed("http://good.example", host="h:1", allowed={"http://good.example"})
+    >>> origin_allowed("http://good.example:80", host="h:1", allowed={"http://good.example"})
     True
     >>> origin_allowed("http://good.example.evil", host="h:1", allowed={"http://good.example"})
     False
     """
     if origin is None or origin in allowed or _ANY in allowed:
         return True
-    if host is not None and origin in (f"http://{host}", f"https://{host}"):
-        return True
-    return any(pattern in allowed for pattern in _patterns_of(origin))
+    origin = _without_default_port(origin)
+    own = () if host is None else (f"http://{host}", f"https://{host}")
+    return (
+        origin in allowed
+        or origin in map(_without_default_port, own)
+        or any(_ANY in entry and _expression(entry).fullmatch(origin) for entry in allowed)
+    )
 
 
-def _patterns_of(origin: str) -> list[str]:
-    """Return the patterns that admit an origin.
-
-    >>> _patterns_of("https://a.app.example:8443")
-    ['https://*.app.example:8443', 'https://*.example:8443']
-    """
-    if (found := _WITH_LABELS.fullmatch(origin)) is None:
-        return []
-    scheme, labels, last = found.groups()
-    return [f"{scheme}://*{labels[at:]}{last}" for at, sign in enumerate(labels) if sign == "."]
+def _without_default_port(origin: str) -> str:
+    port = _DEFAULT_PORTS.get(origin.partition(":")[0])
+    return origin.removesuffix(f":{port}") if port else origin
 
 
-def check_origins(origins: Collection[str], *, is_open: bool) -> frozenset[str]:
+@functools.lru_cache(maxsize=_CACHED_MAX)
+def _expression(pattern: str) -> re.Pattern[str]:
+    """Compile a pattern. A `*` that is a whole label stands for several, and any other for less."""
+    label = "[a-z0-9_-]{1,63}"
+    wildcard = rf"{label}(?:\.{label}){{0,31}}" if "://*." in pattern else label
+    return re.compile(wildcard.join(map(re.escape, pattern.split(_ANY))))
+
+
+def check_origins(origins: Collection[str], *, is_dev: bool) -> frozenset[str]:
     """Return the origins as they are written, and as browsers send them.
 
     Args:
         origins: Each is like ``https://app.example``, ``capacitor://localhost``,
-            ``https://*.app.example`` or ``*``.
-        is_open: Whether the service lacks a key, so that only its origin keeps a page out.
+            ``https://*.app.example``, ``https://shop-*-acme.host.example`` or ``*``.
+        is_dev: Whether the service lacks a key, so that only its origin keeps a page out.
 
     Raises:
-        ConfigError: An origin has none of these forms, or would open such a service to all sites.
+        ConfigError: An origin has none of these forms, or would open such a service to strangers.
     """
     allowed = set(origins)
     for origin in origins:
-        if origin == _ANY and is_open:
-            reason = "needs a key, such as --jwt-key-file: otherwise any site could act as any user"
-            raise ConfigError("allowed_origins", origin, reason)
         try:
             if origin != _ANY:
-                allowed.add(_pattern(origin) if "://*." in origin else _as_browsers_send(origin))
+                allowed.add(_pattern(origin) if _ANY in origin else _as_browsers_send(origin))
         except ValueError as error:
             raise ConfigError("allowed_origins", origin, str(error)) from error
+        if is_dev and _ANY in origin and not is_loopback_host(origin.partition("://")[2]):
+            raise ConfigError(
+                "allowed_origins",
+                origin,
+                "needs a key, such as --jwt-key-file: otherwise anyone with a page there could act "
+                "as any user; see CHANGELOG.md#choose-a-key-or-development-mode",
+            )
     return frozenset(allowed)
 
 
 def _pattern(origin: str) -> str:
-    """Return a pattern in the form of `_patterns_of`."""
-    patterns = _patterns_of(_as_browsers_send(origin.replace("://*.", "://any.", 1)))
-    domain = (urlsplit(patterns[0]).hostname or "").removeprefix("*.") if patterns else ""
+    """Return a pattern in the form in which browsers send its origins."""
+    stand_in = "any-name-at-all"
+    pattern = _as_browsers_send(origin.replace(_ANY, stand_in, 1)).replace(stand_in, _ANY)
+    found = _PATTERN.fullmatch(pattern)
     # No top-level domain has one owner, and an address has no subdomains.
-    if ("." not in domain and domain != "localhost") or domain.rpartition(".")[2].isdigit():
-        raise ValueError("must have a domain of yours after the *, as https://*.app.example has")
-    return patterns[0]
+    if found is None or ("." not in found[1] and found[1] != "localhost"):
+        raise ValueError(
+            "must have one * in its first label, and a domain after that, as "
+            "https://*.app.example and https://pr-*.app.example have"
+        )
+    return pattern
 
 
 def _as_browsers_send(origin: str) -> str:

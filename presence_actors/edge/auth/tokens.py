@@ -5,8 +5,8 @@ to other keys (``jku``, ``x5u``, ``jwk``) are ignored (RFC 8725). Until the sign
 every final refusal of a JWT but that of its size has the same message, so a forger learns nothing.
 After that the refusal names the invalid claim.
 
-Without any key the gateway is *open*: ``dev:NAME`` authenticates as any user, and
-``dev-server:NAME`` as an app server with every scope. An open gateway serves loopback only.
+Without any key the gateway is in *development mode*: ``dev:NAME`` authenticates as any user, and
+``dev-server:NAME`` as an app server with every scope. It then serves loopback only.
 """
 
 from __future__ import annotations
@@ -68,13 +68,13 @@ _EMAIL_PROOFS: Final = ("email_verified", "xms_edov")
 
 #: PyJWT's errors, and the parser errors that it does not wrap.
 _PARSE_ERRORS: Final = (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError)
-_OPEN: Final = (
+_NO_KEY: Final = (
     'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
     "start it with a key to use signed tokens"
 )
 #: It fits the 123 bytes of a WebSocket's reason for closing.
-_NOT_OPEN: Final = (
+_HAS_KEY: Final = (
     "this is a token for development, as from a kit without a key; give the backend the key of "
     "this gateway"
 )
@@ -107,8 +107,8 @@ class TokenVerifier:
     Args:
         key: The secret shared with the app servers, for HS256.
         issuer: The required ``iss`` of the app servers' tokens; None to accept any.
-        closed: Whether a token without permissions opens nothing instead of its whole namespace.
-            The scope ``presence:read`` still opens all of it.
+        is_open: Whether a token without permissions opens its whole namespace instead of nothing.
+            With the scope ``presence:read`` it always does.
         old_key: A second secret, for the time of a change.
         public_keys: The file or address of the app servers' public keys.
         idp: An identity provider. It issues login tokens, and no permits.
@@ -123,7 +123,7 @@ class TokenVerifier:
         key: bytes | None,
         *,
         issuer: str | None = None,
-        closed: bool = False,
+        is_open: bool = False,
         old_key: bytes | None = None,
         public_keys: str = "",
         idp: IdentityProvider | None = None,
@@ -143,17 +143,9 @@ class TokenVerifier:
         caches = [self._public_keys, None if self._provider is None else self._provider.keys]
         self._caches = [cache for cache in caches if cache is not None]
         self._issuers = [] if issuer is None else [issuer]
-        self._closed = closed
+        self._is_open = is_open
         #: How many tokens `verify` has "checked" and "accepted".
         self.counts: Counter[str] = Counter()
-        if closed and self.is_open:
-            raise ConfigError(
-                "closed",
-                closed,
-                "needs --jwt-key-file: the tokens of a gateway without a key carry no permissions",
-            )
-        if idp is not None and idp.open and closed:
-            raise ConfigError("idp_open", idp.open, "cannot be combined with --closed")
         if idp is not None and public_keys and idp.jwks == public_keys:
             raise ConfigError(
                 "jwt_public_keys", public_keys, "must be your own keys, and not those of --idp-jwks"
@@ -170,7 +162,7 @@ class TokenVerifier:
         """Return the verifier for a cluster's gateways."""
         return cls(
             key,
-            closed=config.closed,
+            is_open=config.open,
             old_key=old_key,
             public_keys=config.jwt_public_keys,
             idp=config.idp,
@@ -178,7 +170,7 @@ class TokenVerifier:
         )
 
     @property
-    def is_open(self) -> bool:
+    def is_dev(self) -> bool:
         """Whether no key is configured, so that a client can claim any name."""
         return not self._secrets and not self._caches and self._provider is None
 
@@ -220,10 +212,10 @@ class TokenVerifier:
         return identity
 
     def _identity(self, token: str) -> Identity:
-        if self.is_open:
-            return _open_identity(token)
+        if self.is_dev:
+            return _dev_identity(token)
         if token.startswith((OPEN_PREFIX, OPEN_SERVER_PREFIX)):
-            raise TokenRefused(ErrorCode.UNAUTHORIZED, _NOT_OPEN)
+            raise TokenRefused(ErrorCode.UNAUTHORIZED, _HAS_KEY)
         payload, provider = self._verified(token, "token", TOKEN_CHARACTERS_MAX, self._provider)
         with naming_the_claim("token"):
             payload = _mended(payload)
@@ -231,7 +223,7 @@ class TokenVerifier:
                 return provider.identity(payload)
             claims = msgspec.json.decode(payload, type=Claims)
             claims.check("token", audiences=[AUDIENCE], issuers=self._issuers)
-            return claims.identity(closed=self._closed)
+            return claims.identity(is_open=self._is_open)
 
     def verify_permit(self, token: str) -> Permit:
         """Return what a permit opens, and for which user.
@@ -383,7 +375,7 @@ class Provider:
             issuers=self.issuers,
             audience_claim=config.audience_claim,
         )
-        return claims.identity(closed=not config.open)
+        return claims.identity(is_open=config.open)
 
     def _check_email(self, given: Mapping[str, object]) -> None:
         proofs = [name for name in _EMAIL_PROOFS if given.get(name) is not None]
@@ -451,10 +443,10 @@ def _unverified(token: str) -> tuple[str | None, _Unverified] | None:
     return None
 
 
-def _open_identity(token: str) -> Identity:
+def _dev_identity(token: str) -> Identity:
     prefix = next((p for p in (OPEN_PREFIX, OPEN_SERVER_PREFIX) if token.startswith(p)), None)
     if prefix is None:
-        raise TokenRefused(ErrorCode.UNAUTHORIZED, _OPEN)
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, _NO_KEY)
     try:
         user = identifier(token.removeprefix(prefix), what="user")
     except FrameRefused as refused:

@@ -57,7 +57,7 @@ __all__ = [
     "refusal_of",
 ]
 
-#: The user id for reads without a token, which only an open gateway allows.
+#: The user id for reads without a token, which only a gateway without a key allows.
 _ANONYMOUS: Final = UserId("")
 #: The route that accepts a token in the URL (`EventSource` cannot set headers), and its parameter.
 EVENTS: Final = "/v1/events"
@@ -152,7 +152,7 @@ class Api:
     def identify(self, request: web.Request, scope: Scope | None) -> Call:
         """Verify the token of a request for a route with this scope.
 
-        An open gateway requires no token for `Scope.READ`. All other calls need one even there.
+        Development mode requires no token for `Scope.READ`. All other calls need one even there.
         That keeps out cross-origin pages, which cannot send the header without a preflight.
 
         Raises:
@@ -166,7 +166,7 @@ class Api:
             return Call(self, request, identity, is_operator=True)
         identity = self._identity(request, token, allow_anonymous=scope is Scope.READ)
         # Without a key, whoever reaches the gateway is everybody.
-        is_operator = self.driver.verifier.is_open and bool(identity.scopes)
+        is_operator = self.driver.verifier.is_dev and bool(identity.scopes)
         return Call(self, request, identity, is_operator=is_operator)
 
     async def ask_zone(self, subject: str, question: bytes) -> Mapping[NodeName, bytes | None]:
@@ -190,7 +190,7 @@ class Api:
         allows_url_token = request.path == EVENTS
         if allows_url_token and request.query.get(TOKEN):
             return self._verify_url_token(request.query[TOKEN])
-        if allow_anonymous and self.driver.verifier.is_open:
+        if allow_anonymous and self.driver.verifier.is_dev:
             return Identity(DEFAULT_NAMESPACE, _ANONYMOUS)
         message = "give a token: Authorization: Bearer TOKEN"
         if allows_url_token:
@@ -337,12 +337,12 @@ class Call:
     async def check_access(self, check: CheckAccess, permits: tuple[Permit, ...] = ()) -> None:
         """Refuse the caller if the machine does. A machine that cannot answer refuses no caller.
 
-        So this alone must not protect presence data. An open gateway has nothing to check.
+        So this alone must not protect presence data. Development mode has nothing to check.
 
         Raises:
             RequestRefused: The token is revoked, or lacks a permission.
         """
-        if not self.driver.verifier.is_open:
+        if not self.driver.verifier.is_dev:
             with contextlib.suppress(Unavailable):
                 await self.run(check, permits)
 

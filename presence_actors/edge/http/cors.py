@@ -45,9 +45,8 @@ class CorsPolicy:
 
     def allows(self, origin: str | None, host: str | None) -> bool:
         """Return whether a request with these values of Origin and Host is allowed."""
-        return (
-            origin_allowed(origin, host=host, allowed=self._allowed)
-            or origin in self.gateway_origins()
+        return origin_allowed(origin, host=host, allowed=self._allowed) or origin_allowed(
+            origin, host=None, allowed=self.gateway_origins()
         )
 
     def refusal(self, request: web.Request) -> web.Response | None:

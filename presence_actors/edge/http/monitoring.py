@@ -77,7 +77,7 @@ class Probes:
         """Answer whether the gateway is ready for clients."""
         name, reason = self._api.gateway_name, self._api.driver.unready
         body: dict[str, object] = {"ready": reason is None, "gateway": name, "reason": reason}
-        if not (self._api.driver.verifier.is_open and is_from_afar(request.headers)):
+        if not (self._api.driver.verifier.is_dev and is_from_afar(request.headers)):
             with contextlib.suppress(*REFUSALS):
                 call = self._api.identify(request, Scope.READ)
                 call.authorize(Scope.READ)
@@ -112,7 +112,7 @@ async def _sees_counters(call: Call) -> bool:
     # A gateway that is starting cannot check revocations, and an operator needs to see why.
     if call.driver.unready != "starting":
         await call.check_access(CheckAccess())
-    return call.driver.verifier.is_open or Scope.READ in call.identity.scopes
+    return call.driver.verifier.is_dev or Scope.READ in call.identity.scopes
 
 
 # --- the zone ------------------------------------------------------------------------------------

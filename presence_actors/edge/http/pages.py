@@ -62,7 +62,7 @@ class Pages:
     Args:
         gateway_origins: Returns the origins to which the page may connect.
         others: The files of another page that builds on these. Each replaces its namesake.
-        is_open: Whether the gateway has no key. The page is told, so that it need not be refused.
+        is_dev: Whether the gateway has no key. The page is told, so that it need not be refused.
     """
 
     def __init__(
@@ -70,14 +70,14 @@ class Pages:
         gateway_origins: Callable[[], set[str]],
         others: Iterable[Traversable] = (),
         *,
-        is_open: bool = False,
+        is_dev: bool = False,
     ) -> None:
         self._gateway_origins = gateway_origins
         folder = files("presence_actors.edge") / "page"
         self._bodies = {
             one.name: one.read_bytes() for one in (*folder.iterdir(), *others) if one.is_file()
         }
-        if is_open:
+        if is_dev:
             self._bodies["index.html"] = self._bodies["index.html"].replace(b" data-has-key", b"")
         client = folder if "presence.js" in self._bodies else Path(__file__).parents[3] / "js"
         self._bodies["presence.d.ts"] = (client / "presence.d.ts").read_bytes()

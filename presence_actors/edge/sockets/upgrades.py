@@ -166,9 +166,9 @@ class Upgrades:
     def _refusal(self, request: UpgradeRequest) -> Refused | None:
         """Run the protocol-independent checks of an upgrade. Return the refusal, or None."""
         host = request.headers.get("Host")
-        if self._driver.verifier.is_open and not is_loopback_host(host):
+        if self._driver.verifier.is_dev and not is_loopback_host(host):
             return FOREIGN_HOST
-        if self._driver.verifier.is_open and is_from_afar(request.headers):
+        if self._driver.verifier.is_dev and is_from_afar(request.headers):
             return FOREIGN_CLIENT
         origin = request.headers.get("Origin")
         if not self._cors.allows(origin, host):

@@ -150,8 +150,10 @@ def running_serve(
 
     command = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json"]
     command += [f"--data={folder / 'data'}", "--log-level=error", *flags]
-    if token_key is not None:
-        command.append(f"--jwt-key-file={file_with(token_key, 'token.key')}")
+    if token_key is None:
+        command.append("--dev")
+    else:  # The systems beside ours check no permissions either.
+        command += ["--open", f"--jwt-key-file={file_with(token_key, 'token.key')}"]
     if webhook:
         key_file = file_with(secrets.token_hex(32).encode(), "webhook.key")
         command += [f"--webhook={webhook}", f"--webhook-key-file={key_file}"]

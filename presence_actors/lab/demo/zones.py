@@ -150,6 +150,7 @@ def running_zones(
         ClusterConfig,
         nodes=0 if apart else GATEWAYS,
         shards=_SHARDS,
+        dev=True,
         faults=True,
         data=NO_DATA,
         knobs=knobs,

@@ -88,7 +88,7 @@ def test_a_refresh_that_fails_says_why_and_the_session_goes_on(server):
 
 async def test_a_slow_earlier_token_cannot_follow_that_of_a_refresh(server):
     fetches, slow = asyncio.Queue(), asyncio.Future()
-    tokens = [server.token("bo"), slow, server.token("bo")]
+    tokens = [server.token("bo", join=["attic"]), slow, server.token("bo")]
 
     def token():
         fetches.put_nowait(tokens[-1])
@@ -107,7 +107,7 @@ async def test_a_slow_earlier_token_cannot_follow_that_of_a_refresh(server):
 
 
 def test_only_a_token_or_an_app_server_gives_an_http_session_a_profile(server):
-    token, beat = server.token("cy", profile={"name": "Cy"}), {"session": "phone"}
+    token, beat = server.token("cy", join=["hall"], profile={"name": "Cy"}), {"session": "phone"}
     room = server.connect("viewer").open().observe("hall")
     assert request(server, token, "POST /v1/heartbeat", beat | {"profile": ADMIN})[0] == 400
     assert request(server, token, "PUT /v1/users/cy/presence/p", {"profile": ADMIN})[0] == 403

@@ -63,7 +63,7 @@ async def until(condition, within_s=15):
 async def seated(program, folder, settings, **options):
     async with (
         WebhookReceiver(_KEY) as app,
-        Server(webhook=app.url, webhook_key=_KEY, **settings) as server,
+        Server(open=True, webhook=app.url, webhook_key=_KEY, **settings) as server,
         Chromium(program, folder) as page,
         connect(server.url, server.token("ben")) as ben,
     ):

@@ -66,7 +66,7 @@ async def test_a_page_from_a_file_connects_and_reads_only_if_all_origins_are_all
 ) -> None:
     async with Chromium(browser_program, tmp_path / "profile") as page:
         for origin, outcome in ("*", ["live", True]), ("https://*.app.example", ["lost", False]):
-            async with Server(allowed_origins=[origin]) as server:
+            async with Server(open=True, allowed_origins=[origin]) as server:
                 script = _CONNECT.format(url=server.http_url, token=server.token("alice"))
                 (path := tmp_path / f"{outcome[0]}.html").write_text(f"<script>{script}</script>")
                 await page.open(path.as_uri())

@@ -1,4 +1,4 @@
-"""The console with a user's token, on a server that has a key, a webhook and `--closed`."""
+"""The console with a user's token, on a server that has a key and a webhook."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_a_refusal_shows_and_looking_makes_nobody_online(browser_program, 
 
     async with (
         WebhookReceiver(KEY) as app,
-        Server(token_key=KEY, webhook_key=KEY, webhook=app.url, closed=True) as server,
+        Server(token_key=KEY, webhook_key=KEY, webhook=app.url) as server,
         Chromium(browser_program, tmp_path / "profile") as page,
     ):
         await page.open(f"{server.http_url}/?rooms=vault,lobby")

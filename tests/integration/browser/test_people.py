@@ -31,7 +31,7 @@ async def test_profiles_and_activities_stay_text_and_load_nothing(browser_progra
         return server.token("ann", profile=profile)
 
     profile = {"avatar": AVATAR, "name": "Ann"}
-    async with Server() as server, Chromium(browser_program, tmp_path / "profile") as page:
+    async with Server(open=True) as server, Chromium(browser_program, tmp_path / "profile") as page:
         login = f"sessionStorage.setItem('presence-token', '{server.token('viewer')}')"
         await page.say("Page.addScriptToEvaluateOnNewDocument", source=login)
         await page.open(f"{server.http_url}/?rooms=lobby")

@@ -130,7 +130,7 @@ def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -
     """Ray starts but the actors fail, so Ray is stopped again."""
     port = first_of_free_ports(2)
     line = operator.is_refused(
-        "up", "--port", str(port), "--link-host", "192.0.2.1", "--shards", "4"
+        "up", "--dev", "--port", str(port), "--link-host", "192.0.2.1", "--shards", "4"
     )
     assert "cannot start" in line
     assert "StartFailed" in operator.run("logs", "--level", "error").stdout
@@ -159,7 +159,7 @@ def test_an_interrupted_start_leaves_nothing_behind(
 ) -> None:
     """No manual cleanup is needed, whichever signal interrupts the start."""
     port = first_of_free_ports(2)
-    up = operator.begin("up", "--port", str(port))
+    up = operator.begin("up", "--dev", "--port", str(port))
     log = operator.state_dir / "a" / local_ray.LOG_FILE
     sign = b"Ray runtime started" if moment == "Connecting" else b""
 
@@ -185,7 +185,7 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     """Stale state, as after a reboot, does not block a new start."""
     port = first_of_free_ports(1)
     shape = ("--port", str(port), "--nodes", "1")
-    assert operator.run("up", *shape).returncode == 0
+    assert operator.run("up", "--dev", *shape).returncode == 0
     state = json.loads((operator.state_dir / "a" / "state.json").read_text())
     ray = msgspec.convert(state["local_ray"], LocalRay)
     psutil.Process(ray.process_id).kill()
@@ -193,7 +193,7 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     until(lambda: not local_ray.is_running(ray) or None, within_s=10, what="the head has exited")
     assert "presence down" in operator.is_refused("status")
     # Containers and service managers run it in the foreground.
-    up = operator.begin("up", "--foreground", *shape)
+    up = operator.begin("up", "--dev", "--foreground", *shape)
     assert up.stdout is not None
     assert "cluster a is up" in up.stdout.readline()
     up.terminate()
@@ -291,19 +291,21 @@ def test_stopping_a_cluster_leaves_an_external_ray_running(
         at = ("--address", ray.address)
         reserve_all_cpus(ray.address, settings)
         (foreign := tmp_path_factory.mktemp("data") / "eu.w0.sqlite").write_text("records")
-        line = operator.is_refused("up", *at, "--data", str(foreign.parent), settings=settings)
+        line = operator.is_refused(
+            "up", "--dev", *at, "--data", str(foreign.parent), settings=settings
+        )
         assert "records of zone eu" in line
-        up = operator.run("up", "--port", str(port), "--workers", "3", *at, **settings)
+        up = operator.run("up", "--dev", "--port", str(port), "--workers", "3", *at, **settings)
         assert up.returncode == 0, up.stderr
         assert "16/16" in operator.run("status", **settings).stdout
-        line = operator.is_refused("up", *at, "--port", str(port + 2), settings=settings)
+        line = operator.is_refused("up", "--dev", *at, "--port", str(port + 2), settings=settings)
         assert "already running" in line
         # The gateways can be on any machine, so the command queries the cluster.
         assert operator.run("who", "lobby", **settings).returncode == 0
         # Simulate another machine, which has only Ray's address.
         elsewhere = Operator(operator.state_dir / "elsewhere")
         assert "16/16" in elsewhere.run("status", *at, **settings).stdout
-        line = elsewhere.is_refused("up", *at, "--port", str(port + 2), settings=settings)
+        line = elsewhere.is_refused("up", "--dev", *at, "--port", str(port + 2), settings=settings)
         assert "already running" in line
         end_supervisor(ray.address, settings)
         with own_cluster(elsewhere) as remembered:
@@ -329,7 +331,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", first + 1))
         taken.listen()
-        line = operator.is_refused_at_once("up", "--port", str(first))
+        line = operator.is_refused_at_once("up", "--dev", "--port", str(first))
     assert re.search(rf"port = {first + 1}: .*--port", line)
     assert operator.processes() == []
 
@@ -366,7 +368,7 @@ def test_a_bad_option_is_refused_in_one_line(
     operator: Operator, words: tuple[str, ...], says: str
 ) -> None:
     """The line names the setting, its value and the constraint. Nothing is started."""
-    line = operator.is_refused_at_once("up", "--port", str(first_of_free_ports(2)), *words)
+    line = operator.is_refused_at_once("up", "--dev", "--port", str(first_of_free_ports(2)), *words)
     assert re.search(says, line), line
 
 
@@ -374,7 +376,7 @@ def test_a_bad_setting_in_the_environment_is_refused_by_its_variable_name(
     operator: Operator,
 ) -> None:
     """The error quotes the variable's name, which is what the user will search for."""
-    line = operator.is_refused_at_once("up", PRESENCE_KNOB_HEARTBEAT="often")
+    line = operator.is_refused_at_once("up", "--dev", PRESENCE_KNOB_HEARTBEAT="often")
     assert "PRESENCE_KNOB_HEARTBEAT = 'often'" in line
 
 
@@ -430,6 +432,7 @@ def test_a_state_folder_that_cannot_be_used_is_named(operator: Operator, command
 def test_a_ray_that_cannot_be_reached_is_named(operator: Operator, command: str) -> None:
     """The command fails immediately if the port is closed."""
     port = first_of_free_ports(1)
-    line = operator.is_refused(command, "--address", f"127.0.0.1:{port}", status=1)
+    words = [command, "--dev"] if command == "up" else [command]
+    line = operator.is_refused(*words, "--address", f"127.0.0.1:{port}", status=1)
     assert "Ray cannot be reached" in line
     assert f"127.0.0.1:{port}" in line

@@ -51,7 +51,7 @@ class Service:
 
     async def up(self, *options: str) -> str:
         return await self.run(
-            "up", "--port", str(self.port), *(f"--knob={one}" for one in KNOBS), *options
+            "up", "--dev", "--port", str(self.port), *(f"--knob={one}" for one in KNOBS), *options
         )
 
     def http(self, gateway: int = 0) -> aiohttp.ClientSession:
@@ -233,7 +233,11 @@ def test_a_file_of_a_later_release_is_refused_untouched(operator: Operator, tmp_
     with contextlib.closing(sqlite3.connect(path)) as database:
         database.execute("PRAGMA user_version = 99")
     before = path.read_bytes()
-    for words in (("up", "--data", str(tmp_path)), ("restore", str(path)), ("backup", str(path))):
+    for words in (
+        ("up", "--dev", "--data", str(tmp_path)),
+        ("restore", str(path)),
+        ("backup", str(path)),
+    ):
         assert f"{path} has format version 99" in operator.is_refused_at_once(*words)
     assert (path.read_bytes(), [*tmp_path.iterdir()]) == (before, [path])
 
@@ -241,8 +245,8 @@ def test_a_file_of_a_later_release_is_refused_untouched(operator: Operator, tmp_
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        (("up", "--data", "{notes}"), "must be a folder, or none"),
-        (("up", "--data", ""), "must be a folder, or none"),
+        (("up", "--dev", "--data", "{notes}"), "must be a folder, or none"),
+        (("up", "--dev", "--data", ""), "must be a folder, or none"),
         (("backup", "{notes}"), "exists and is not a backup"),
         (("backup", "{folder}"), "exists and is not a backup (Is a directory)"),
         (("backup", "{folder}/new"), "no cluster a is running here"),

@@ -50,7 +50,7 @@ class Page:
     async def run(self, command: str, *more: str) -> subprocess.CompletedProcess[str]:
         """Run a command, which must succeed."""
         name, *words = (self._words.get(word, word) for word in command.split())
-        common = self._up if name == "up" else []
+        common = ["--dev", *self._up] if name == "up" else []
         done = await asyncio.to_thread(self.operator.run, name, *common, *words, *more)
         assert done.returncode == 0, done.stdout + done.stderr
         return done

@@ -31,10 +31,12 @@ def start_zone_a(operator: Operator) -> tuple[str, tuple[str, ...]]:
     """Return the new zone's address, and the start of a command that joins it."""
     port, links = first_of_free_ports(3), first_of_free_ports(2)
     address = f"127.0.0.1:{links}"
-    up = operator.run("up", "--faults", "--port", str(port), "--link-port", str(links), *SMALL)
+    up = operator.run(
+        "up", "--dev", "--faults", "--port", str(port), "--link-port", str(links), *SMALL
+    )
     assert up.returncode == 0, up.stderr
     assert f"presence up --zone NAME --join {address}" in up.stdout
-    return address, ("up", "--port", str(port + 1), "--join", address, "--gateways", "1")
+    return address, ("up", "--dev", "--port", str(port + 1), "--join", address, "--gateways", "1")
 
 
 @pytest.mark.ray
@@ -125,7 +127,7 @@ def test_a_zone_that_cannot_reach_the_one_it_joins_warns_and_serves(operator: Op
     secret.chmod(0o600)
     port, closed_port = first_of_free_ports(1), first_of_free_ports(1)
     up = operator.run(
-        *("up", "--zone", "b", "--port", str(port), "--join", f"127.0.0.1:{closed_port}"),
+        *("up", "--dev", "--zone", "b", "--port", str(port), "--join", f"127.0.0.1:{closed_port}"),
         *("--secret-file", str(secret), *SMALL),
     )
     assert up.returncode == 0
@@ -141,7 +143,7 @@ def test_a_secret_that_others_can_read_is_refused(operator: Operator) -> None:
     secret = operator.state_dir / "secret"
     secret.write_text("ab" * 32)
     secret.chmod(0o644)
-    line = operator.is_refused_at_once("up", "--secret-file", str(secret))
+    line = operator.is_refused_at_once("up", "--dev", "--secret-file", str(secret))
     assert "chmod 600" in line
 
 
@@ -149,7 +151,7 @@ def test_a_short_secret_is_refused(operator: Operator) -> None:
     secret = operator.state_dir / "secret"
     secret.write_text("abcdef")
     secret.chmod(0o600)
-    line = operator.is_refused_at_once("up", "--secret-file", str(secret))
+    line = operator.is_refused_at_once("up", "--dev", "--secret-file", str(secret))
     assert "must hold at least 16 bytes" in line
 
 

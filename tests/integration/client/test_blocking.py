@@ -182,12 +182,12 @@ def test_a_token_function_keeps_the_connection_open_past_token_expiry() -> None:
         assert threading.current_thread().name != "presence-client"
         asked.release()
         # A renewal has a tenth of this time to arrive.
-        return mint("alice", key=key, ttl_ms=8_000)
+        return mint("alice", key=key, join=["lobby"], ttl_ms=8_000)
 
     served = Server(nodes=2, token_key=key, knobs=QUICK).start()
     try:
         with (
-            blocking.connect(served.urls[1], mint("bob", key=key)) as bob,
+            blocking.connect(served.urls[1], mint("bob", key=key, watch=["lobby"])) as bob,
             blocking.connect(served.urls[0], token) as alice,
         ):
             received = bob.observe("lobby").stream

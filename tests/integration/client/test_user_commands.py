@@ -226,8 +226,8 @@ def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("arguments", "status", "words"),
     [
-        (("watch", "bob", "--url", "ws://127.0.0.1:1"), 1, "start one with: presence up"),
-        (("who", "lobby", "--url", "ws://127.0.0.1:1"), 1, "start one with: presence up"),
+        (("watch", "bob", "--url", "ws://127.0.0.1:1"), 1, "start one with: presence serve --dev"),
+        (("who", "lobby", "--url", "ws://127.0.0.1:1"), 1, "start one with: presence serve --dev"),
         (("watch", "bob", "--url", "localhost"), 2, "is not the address of a gateway"),
         (("watch", "bob", "--for", "soon"), 2, "must be a duration"),
         (("set", "alice", "away", "--until", "30"), 2, "must be a duration with its unit"),

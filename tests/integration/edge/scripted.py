@@ -270,7 +270,7 @@ class Gateway:
         self.broke: asyncio.Queue[Exception] = asyncio.Queue()
         self.driver = GatewayDriver(
             self.machine,
-            verifier=verifier or TokenVerifier(key),
+            verifier=verifier or TokenVerifier(key, is_open=True),
             send_peer=lambda to, messages: self.sent.append((to, messages)),
             on_broken=self.broke.put_nowait,
             limits=limits,

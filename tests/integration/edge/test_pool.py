@@ -35,6 +35,7 @@ class Machine(OneProcessZone):
 
     def __init__(self, first: int, token: bytes | None = None) -> None:
         config = ClusterConfig(
+            dev=True,
             nodes=3,
             nodes_per_machine=3,
             shards=2,

@@ -27,7 +27,7 @@ APPS = ["capacitor://localhost", "tauri://localhost", "safari-web-extension://3F
 
 @pytest.fixture(scope="module")
 def server():
-    with Server(allowed_origins=APPS, limits=AbuseLimits(user_reads=200)) as server:
+    with Server(open=True, allowed_origins=APPS, limits=AbuseLimits(user_reads=200)) as server:
         yield server
 
 

@@ -220,7 +220,7 @@ def test_the_command_prints_an_operators_link_or_with_a_key_a_tenants(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("needs_scope", [False, True])
 def test_presence_watch_makes_nobody_online_unless_no_stream_opens(needs_scope):
-    with Server(reads_need_scope=needs_scope) as server:
+    with Server(open=True, reads_need_scope=needs_scope) as server:
         done = run_here(
             "watch", "eve", "--url", server.url, "--token", server.token("eve"), "--for", "10ms"
         )

@@ -28,7 +28,7 @@ def folder(tmp_path, monkeypatch) -> Path:
 
 
 def check(*words):
-    return run_here("config", "check", f"--port={first_of_free_ports(2)}", *words)
+    return run_here("config", "check", "--dev", f"--port={first_of_free_ports(2)}", *words)
 
 
 def test_a_server_refuses_each_time_and_changes_nothing(folder):
@@ -48,9 +48,9 @@ def test_a_server_shares_the_folder_on_purpose(folder):
 @pytest.mark.parametrize(
     "command",
     [
-        ["config", "check"],
+        ["config", "check", "--dev"],
         ["restore", str(RECORDS)],
-        pytest.param(["up"], marks=[pytest.mark.ray, pytest.mark.slow]),
+        pytest.param(["up", "--dev"], marks=[pytest.mark.ray, pytest.mark.slow]),
     ],
 )
 def test_commands_refuse_too(folder, command):

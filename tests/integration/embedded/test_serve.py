@@ -41,7 +41,9 @@ def test_commands_work_against_it_or_name_presence_up(operator, tmp_path):
 
     flags = ("--port", first_of_free_ports(1), "--jwt-key-file", key)
     with serving(*flags, **states) as served:
-        with blocking.connect(served.url, prints("token", "alice").strip()) as alice:
+        with blocking.connect(
+            served.url, prints("token", "alice", "--join=lobby").strip()
+        ) as alice:
             alice.join("lobby")
             assert "alice" in prints("who", "lobby")
             assert "online" in prints("explain", "alice")
@@ -52,8 +54,8 @@ def test_commands_work_against_it_or_name_presence_up(operator, tmp_path):
         assert prints("pseudonym", "alice")
         for words in ("scale --nodes 3", "restart --rolling", "drain g0", "fault heal", "cut a b"):
             assert "presence up" in operator.is_refused_at_once(*words.split())
-        assert "presence down" in operator.is_refused_at_once("up")
-        assert "already running" in operator.is_refused("serve")
+        assert "presence down" in operator.is_refused_at_once("up", "--dev")
+        assert "already running" in operator.is_refused("serve", "--dev")
         assert prints("down") == "cluster a is down\n"
         assert served.process.wait(20) == 0
     assert "no cluster a" in operator.is_refused_at_once("status")
@@ -68,7 +70,7 @@ def test_what_is_taken_or_needs_a_cluster_is_refused_in_one_line(operator, tmp_p
             ("--address=auto", "presence up"),
             ("--join=127.0.0.1:1", "presence up"),
         ):
-            assert cause in operator.is_refused("serve", f"--port={free}", flag)
+            assert cause in operator.is_refused("serve", "--dev", f"--port={free}", flag)
     assert "no cluster a" in operator.is_refused_at_once("status")
 
 
@@ -165,7 +167,7 @@ def test_a_running_server_is_backed_up_and_restored(tmp_path):
 
 def test_an_empty_file_stops_the_start_until_a_flag_accepts_the_loss(operator, tmp_path):
     (tmp_path / "a.w0.sqlite").touch()
-    done = operator.run("serve", "--port=0", f"--data={tmp_path}")
+    done = operator.run("serve", "--dev", "--port=0", f"--data={tmp_path}")
     assert (done.returncode, done.stdout) == (2, "")
     line = done.stderr.splitlines()[-1]
     assert f"{tmp_path}/a.w0.sqlite was damaged (it is empty)" in line
@@ -184,7 +186,7 @@ def test_a_cluster_without_its_records_stays_closed_until_open_shards(operator, 
     try:
         for _ in range(2):
             assert operator.run("down").returncode == 0
-            done = operator.run("up", f"--port={port}", f"--data={data}")
+            done = operator.run("up", "--dev", f"--port={port}", f"--data={data}")
             assert done.returncode == 1, done
             assert re.search(r"a\.w0\.sqlite was damaged.*presence open-shards", done.stderr)
         with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
@@ -208,7 +210,7 @@ def test_a_cluster_awaits_a_client_that_has_missed_a_whole_run(operator):
     port = first_of_free_ports(1)
     try:
         for run in range(3):
-            done = operator.run("up", f"--port={port}", "--nodes=1")
+            done = operator.run("up", "--dev", f"--port={port}", "--nodes=1")
             assert ("clients from before the restart" in done.stdout) == (run > 0), done
             with Backend(f"ws://127.0.0.1:{port}") as backend:
                 if run:
@@ -241,10 +243,12 @@ def test_a_folder_moves_to_a_cluster_and_back(operator, tmp_path):
 
     with serving(*flags, **states):
         finds_all_and_adds("served")
-    assert operator.run("up", *flags, "--replicas=1").returncode == 0
+    assert operator.run("up", "--dev", *flags, "--replicas=1").returncode == 0
     try:
         finds_all_and_adds("clustered")
-        assert "another process is using" in operator.is_refused("serve", *flags, "--port=0")
+        assert "another process is using" in operator.is_refused(
+            "serve", "--dev", *flags, "--port=0"
+        )
         # An operator whose laptop serves a zone of the same name can still stop the cluster.
         laptop, folder = {"PRESENCE_STATE_DIR": str(tmp_path / "laptop")}, operator.state_dir / "a"
         with serving("--port", first_of_free_ports(1), **laptop):

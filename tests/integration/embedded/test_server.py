@@ -1,6 +1,7 @@
 """`Server`, as the tests of an app use it."""
 
 import asyncio
+import contextlib
 import gc
 import os
 import socket
@@ -204,11 +205,20 @@ def test_settings_override_the_preset_of_times():
 
 
 def test_a_client_of_a_test_takes_the_claims_of_a_token():
-    with Server(closed=True) as server:
+    with Server() as server:
         with server.connect("eve", keep=["ticket:42"], device="mobile") as eve:
             assert list(eve.join("anywhere").who()) == ["eve"]
         with server.connect("eve", join=["lobby"]) as eve, pytest.raises(UsageError):
             eve.join("anywhere")
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_token_of_the_app_under_test_opens_only_what_it_names(is_open):
+    with Server(open=is_open) as server, blocking.connect(server.url, server.token("eve")) as eve:
+        for request in (lambda: eve.join("lobby"), lambda: eve.watch(["bob"])):
+            refused = pytest.raises(UsageError, match=r"CHANGELOG\.md#name-what-a-token-opens")
+            with contextlib.nullcontext() if is_open else refused:
+                request()
 
 
 def test_a_webhook_can_be_set_once_the_app_has_its_port():

@@ -44,13 +44,13 @@ PATIENT = Knobs(reconnect_jitter_ms=50, reconnect_ms_max=500)
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Server]:
-    with Server(nodes=2, shards=4, token_key=KEY, knobs=QUICK) as server:
+    with Server(nodes=2, shards=4, token_key=KEY, open=True, knobs=QUICK) as server:
         yield server
 
 
 @pytest.fixture
 def patient_cluster() -> Iterator[Server]:
-    with Server(nodes=2, shards=4, token_key=KEY, knobs=PATIENT) as server:
+    with Server(nodes=2, shards=4, token_key=KEY, open=True, knobs=PATIENT) as server:
         yield server
 
 

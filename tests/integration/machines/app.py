@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from aiohttp import web
 
 from presence_actors.backend.webhooks import Gone
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.client import Event, Interrupted, PresenceClient, Status, connect
 from presence_actors.core.gateway.clients.lifecycle import LAPSED
 from presence_actors.lab.experiments.real.network import Machine
-from presence_actors.signing.tokens import mint
 from tests.integration.machines.zone import WEBHOOK_PORT, Zone
 
 
@@ -61,7 +61,7 @@ class App:
         return {user for user, found, _ in self.webhooks if found == status}
 
     async def sign_in(self, user: str, machine: Machine) -> None:
-        token = mint(user, key=self._zone.key)
+        token = mint_token(user, self._zone.key, "default")
         self.clients[user] = await connect(self.url(machine), token, timeout_s=60).open()
 
     async def befriend(self, user: str, friends: Sequence[str]) -> None:

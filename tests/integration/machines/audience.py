@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import aiohttp
 from aiohttp import web
 
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.client import PresenceClient, connect
 from presence_actors.config import ClusterConfig
 from presence_actors.core.session.presence_state import PresenceState
@@ -40,7 +41,6 @@ from presence_actors.lab.sim.promise.workload import (
     show_frame,
     with_absent,
 )
-from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import decode_server
 from tests.integration.machines.zone import WEBHOOK_PORT, Zone
 
@@ -164,7 +164,7 @@ class Audience:
         servers = sorted(
             (one for one in self._zone.servers if one.is_on), key=lambda one: one is not machine
         )
-        token = mint(user, key=self._zone.key)
+        token = mint_token(user, self._zone.key, "default")
         urls = self._zone.balancer or [self.url(one, "ws") for one in servers]
         self.clients[user] = await connect(urls, token).open()
         return self.clients[user]
@@ -233,7 +233,7 @@ class Audience:
         return self.record.screens[-1]
 
     def _token(self, interface: Interface, machine: Machine) -> str:
-        return mint(self.name(interface, machine), key=self._zone.key)
+        return mint_token(self.name(interface, machine), self._zone.key, "default")
 
     async def _native(self, machine: Machine) -> None:
         client = await self._open(self.name(Interface.NATIVE, machine), machine)

@@ -18,9 +18,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.lab.experiments.real.network import Network, why_unavailable
 from presence_actors.lab.sim.promise.judge import CERTAIN_MS, SETTLED_MS
-from presence_actors.signing.tokens import mint
 from tests.integration.machines.app import App, eventually
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone
@@ -66,7 +66,7 @@ def test_an_app_can_act_soon_after_the_loss_of_any_machine(tmp_path, index, faul
                     await http.ws_connect(f"{app.url(lost)}/ws", protocols=["presence.v1.json"])
                 )
                 await sockets[-1].send_json(
-                    {"type": "hello", "token": mint(vanish[number], key=zone.key)}
+                    {"type": "hello", "token": mint_token(vanish[number], zone.key, "default")}
                 )
             await app.sign_in("watcher", others[0])
             await app.befriend("watcher", [*stay, "nobody"])

@@ -15,7 +15,7 @@ from itertools import count
 import aiohttp
 import pytest
 
-from presence_actors.signing.tokens import mint
+from presence_actors.cli.act.gateways import mint_token
 from tests.integration.machines.app import App, eventually
 from tests.integration.machines.test_certainty import started
 from tests.integration.machines.zone import Zone
@@ -51,7 +51,9 @@ class Visitors:
     async def _visit(self, http, user: str, machine, way: int) -> None:
         url = f"{self._app.url(machine)}/ws"
         async with http.ws_connect(url, protocols=["presence.v1.json"]) as socket:
-            await socket.send_json({"type": "hello", "token": mint(user, key=self._zone.key)})
+            await socket.send_json(
+                {"type": "hello", "token": mint_token(user, self._zone.key, "default")}
+            )
             await asyncio.sleep(5)
             await socket.send_json({"type": "bye"} | ({"linger_ms": 15_000} if way else {}))
             self._left[way][user] = time.monotonic()

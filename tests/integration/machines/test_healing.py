@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.client import connect
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine, Network, why_unavailable
 from presence_actors.lab.sim.promise.judge import FRESH_MS, Cut
-from presence_actors.signing.tokens import mint
 from tests.integration.machines.audience import Audience, judge
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone
@@ -57,7 +57,7 @@ def heals(zone: Zone, sick: list[Machine], fault: Callable[[Audience], None]) ->
     async def log_in(user: str, at: int) -> None:
         try:
             async with asyncio.timeout(FRESH_MS / 1_000):
-                async with connect(zone.balancer, mint(user, key=zone.key)) as client:
+                async with connect(zone.balancer, mint_token(user, zone.key, "default")) as client:
                     watch = await client.watch([user])
                     while watch.statuses[user].status != "online":  # noqa: ASYNC110
                         await asyncio.sleep(0.05)

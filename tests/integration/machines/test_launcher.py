@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.client import blocking
 from presence_actors.lab.experiments.real.network import Network
-from presence_actors.signing.tokens import mint
 from tests.integration.machines.conftest import require_programs
 from tests.integration.machines.hosts import Laptop, Server, steps
 from tests.integration.polling import until
@@ -74,7 +74,9 @@ def test_the_launcher_starts_upgrades_and_stops_all_machines(
         assert "will not be started" not in laptop.run(*section("Start"))
         copies = [one.run(f"grep -rl --exclude-dir=.venv {key} ~presence || :") for one in servers]
         assert [*map(bool, copies)] == [True, False, False]
-        connect = partial(blocking.connect, "ws://10.0.0.3:4002", mint("ann", key=key.encode()))
+        connect = partial(
+            blocking.connect, "ws://10.0.0.3:4002", mint_token("ann", key.encode(), "default")
+        )
         with laptop.machine.entered(), connect() as ann:
             ann.set_intent("dnd")
         old = head.installed()

@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from presence_actors.cli.act.gateways import mint_token
 from presence_actors.client import Event, blocking
 from presence_actors.config import Knobs
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.lab.experiments.real.network import Machine, Network
-from presence_actors.signing.tokens import mint
 from tests.integration.polling import until
 from tests.project_files import ROOT
 
@@ -165,7 +165,9 @@ class Zone:
         url = f"ws://{machine.address}:{4000 + self.servers.index(machine)}"
         with contextlib.ExitStack() as stack:
             with self.outside.entered():
-                client = stack.enter_context(blocking.connect(url, mint(name, key=self.key)))
+                client = stack.enter_context(
+                    blocking.connect(url, mint_token(name, self.key, "default"))
+                )
             yield User(client)
 
 

@@ -68,7 +68,17 @@ class Zones:
 
     def _up(self, zone: str, index: int, *words: object) -> str:
         return self.run(
-            *("up", "--zone", zone, "--faults", "--shards", 4, "--port", self.ports[index]),
+            *(
+                "up",
+                "--dev",
+                "--zone",
+                zone,
+                "--faults",
+                "--shards",
+                4,
+                "--port",
+                self.ports[index],
+            ),
             *("--link-tls", self.folder / "certs" / zone, "--metrics-token-file", self.token_file),
             *("--metrics-port", self.metrics_ports[index], *words),
         )

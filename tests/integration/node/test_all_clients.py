@@ -90,7 +90,7 @@ def test_clients_of_every_kind_meet_in_one_room(node: None, tmp_path) -> None:
 
     (key := tmp_path / "key").touch(0o600)
     key.write_bytes(TOKEN_KEY)
-    with serving("--nodes=2", "--jwt-key-file", key) as served:
+    with serving("--nodes=2", "--open", "--jwt-key-file", key) as served:
         asyncio.run(scenario())
 
 

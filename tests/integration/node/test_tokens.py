@@ -68,7 +68,7 @@ def test_the_documented_page_gets_its_friends_and_its_room_from_a_closed_server(
     }
     with pytest.raises(PermissionError):
         app["room_permit"]("eve", "design")
-    with Server(token_key=TOKEN_KEY, closed=True) as server:
+    with Server(token_key=TOKEN_KEY) as server:
         page = page.replace("presence-actors", (JS_FOLDER / "presence.js").as_uri())
         Path("page.mjs").write_text(BROWSER + page.replace("ws://127.0.0.1:4000", server.url))
         command = ["node", "page.mjs", json.dumps(routes)]

@@ -21,7 +21,7 @@ def python(*arguments) -> subprocess.CompletedProcess[str]:
 @pytest.mark.sockets
 def test_the_clients_and_the_kit_work_without_the_names_of_unix() -> None:
     program = Path(__file__).with_name("without_unix.py")
-    with Server() as server:
+    with Server(open=True) as server:
         done = python(program, server.url, server.token_key.hex())
     assert (done.returncode, done.stderr) == (0, "")
 

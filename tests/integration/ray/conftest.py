@@ -33,7 +33,12 @@ SHORT_KNOBS = Knobs(
 
 def start_cluster(state_dir: Path, *, token_key: bytes | None = None, **changes: Any) -> Cluster:
     """Start a cluster with a custom configuration. The caller must `stop` it."""
-    settings = {"faults": True, "knobs": SHORT_KNOBS, **changes}
+    settings = {
+        "faults": True,
+        "knobs": SHORT_KNOBS,
+        "open" if token_key else "dev": True,
+        **changes,
+    }
     config = ClusterConfig(**settings)
     port = first_of_free_ports(config.gateways)
     config = msgspec.structs.replace(config, port=port)

@@ -46,7 +46,7 @@ def states(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def cluster(states: Path) -> Iterator[Cluster]:
     config = ClusterConfig(
-        port=first_of_free_ports(4), metrics_port=0, shards=8, faults=True, knobs=KNOBS
+        port=first_of_free_ports(4), metrics_port=0, shards=8, faults=True, open=True, knobs=KNOBS
     )
     cluster = Cluster.start(config, state_dir=states / "a", token_key=KEY, tied=True)
     try:

@@ -25,7 +25,7 @@ from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.config import ClusterConfig
 
 if __name__ == "__main__":
-    config = ClusterConfig(port=int(sys.argv[2]), workers=1, replicas=1, gateways=1, shards=2)
+    config = ClusterConfig(port=int(sys.argv[2]), workers=1, replicas=1, gateways=1, dev=True)
     cluster = ClusterProcess.start(config, state_dir=Path(sys.argv[1]))
     print(*cluster.gateway_urls, flush=True)
     sys.stdin.read()
@@ -49,7 +49,7 @@ def test_a_refusal_crosses_between_the_processes(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as refused:
         ClusterProcess.start(ClusterConfig(shards=0), state_dir=tmp_path / "a")
     assert refused.value.knob == "shards"
-    joining = ClusterConfig(zone="b", join=["127.0.0.1:1"])
+    joining = ClusterConfig(zone="b", dev=True, join=["127.0.0.1:1"])
     with pytest.raises(UsageError, match="--secret-file"):
         ClusterProcess.start(joining, state_dir=tmp_path / "b")
 

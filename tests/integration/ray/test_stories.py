@@ -67,6 +67,7 @@ def scenario_cluster(
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
+        open=True,
         knobs=REAL_KNOBS,
     )
     cluster = Cluster.start(config, state_dir=state_dir, token_key=_TOKEN_KEY, tied=True)

@@ -28,6 +28,7 @@ def config_for(url: str) -> ClusterConfig:
         workers=2,
         gateways=2,
         shards=2,
+        dev=True,
         port=first_of_free_ports(2),
         webhook=url,
         knobs=msgspec.structs.replace(SHORT_KNOBS, webhook_debounce_ms=500),
@@ -81,4 +82,4 @@ def test_an_address_without_a_key_is_refused_before_anything_starts(tmp_path: Pa
     with pytest.raises(ConfigError, match="webhook-key-file"):
         Cluster.start(config_for("http://127.0.0.1:1/"), state_dir=tmp_path / "state")
     with pytest.raises(ConfigError, match="webhook"):
-        Cluster.start(ClusterConfig(), state_dir=tmp_path / "state", webhook_key=KEY)
+        Cluster.start(ClusterConfig(dev=True), state_dir=tmp_path / "state", webhook_key=KEY)

@@ -34,6 +34,7 @@ INTENTS = {f"chooser{index}": ("invisible", "dnd")[index % 2] for index in range
 PROFILE, GAME, PUSH = {"role": "mod"}, {"text": "chess"}, {"on": "mobile"}
 KIM = ("late", ["mobile"])
 ROLL = "restart --rolling --over 1s"
+UPGRADE = f"{ROLL} --open"
 
 
 @pytest.fixture(scope="module")
@@ -176,7 +177,7 @@ def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home
     with Crowd(urls, KEY).running() as crowd:
         assert (old.actors(), new.actors()) == (ACTORS, [])
         assert crowd.check() == 0
-        new.run(home, ROLL)
+        new.run(home, UPGRADE)
         assert (old.actors(), new.actors()) == ([], ACTORS)
         assert 1 <= crowd.check() <= 2
         assert_intents_apply(urls)
@@ -188,7 +189,7 @@ def test_an_upgrade_is_taken_back_and_the_files_then_open_in_this_release(old, n
     urls = up(old, home)
     store_intents(urls)
     with Crowd(urls, KEY).running() as crowd:
-        new.run(home, ROLL)
+        new.run(home, UPGRADE)
         assert 1 <= crowd.check() <= 2
         store_activities(urls)
         go_back(old, home, urls)
@@ -200,7 +201,7 @@ def test_an_upgrade_is_taken_back_and_the_files_then_open_in_this_release(old, n
 
     # Now they can only come from the files.
     new.run(home, "down")
-    urls = up(new, home)
+    urls = up(new, home, "--open")
     assert_intents_apply(urls)
     # Absent users are `unknown` for a while after a stop, so these two connect.
     with client(urls, "ann"), client(urls, "zoe"), Backend(urls, key=KEY) as backend:
@@ -218,13 +219,13 @@ def test_a_cluster_of_0_4_is_refused_untouched_and_upgrades_by_a_stop(new, home,
     state = (home / "states/a/state.json").read_bytes()
     with Crowd(urls, KEY).running() as crowd:
         with pytest.raises(subprocess.CalledProcessError):
-            new.run(home, ROLL)
+            new.run(home, UPGRADE)
         assert re.search(r"runs release 0\.4\.0.*#come-from-050", capfd.readouterr().err, re.DOTALL)
         assert (earlier.actors(), new.actors(), crowd.check()) == (ACTORS, [], 0)
     assert (home / "states/a/state.json").read_bytes() == state
     new.run(home, "down")
     assert earlier.actors() == []
-    assert_intents_apply(up(new, home))
+    assert_intents_apply(up(new, home, "--open"))
 
 
 @pytest.mark.long
@@ -235,7 +236,7 @@ def test_an_upgraded_cluster_becomes_a_pool_and_clients_notice_nothing(old, new,
     urls = [f"ws://127.0.0.1:{port + index}" for index in (1, 2)]
     store_intents(urls)
     with Crowd(urls, KEY).running() as crowd:
-        new.run(home, ROLL)
+        new.run(home, UPGRADE)
         assert 1 <= crowd.check() <= 2
         new.run(home, f"{ROLL} --nodes-per-machine 3")
         assert (old.actors(), new.actors()) == ([], ["NodeActor", *ACTORS])
@@ -248,7 +249,7 @@ def test_a_zone_of_the_last_release_shares_its_users_with_a_new_one(old, new, ho
     port = first_of_free_ports(1)
     first = up(old, home, f"--link-port {port}", nodes=1)
     store_intents(first)
-    second = up(new, home, f"--zone b --join 127.0.0.1:{port}", nodes=1)
+    second = up(new, home, f"--open --zone b --join 127.0.0.1:{port}", nodes=1)
     assert old.actors() == new.actors() == ["NodeActor", "SupervisorActor"]
     store_activities(second)
     store_times_of_commands(second)
@@ -284,7 +285,7 @@ def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_
     with WebhookReceiver(KEY).in_thread() as app, contextlib.ExitStack() as stack:
         hook, enter = f"--webhook {app.url} --webhook-key-file hook", stack.enter_context
         first = up(old, home, f"--link-port {port} {hook}")
-        second = up(new, home, f"--zone b --join 127.0.0.1:{port} {hook}", nodes=1)
+        second = up(new, home, f"--open --zone b --join 127.0.0.1:{port} {hook}", nodes=1)
         earlier, later = backends = [enter(Backend(urls, key=KEY)) for urls in (first, second)]
 
         def freed() -> list[str]:
@@ -331,7 +332,7 @@ def test_beside_an_old_zone_a_player_who_stays_visible_keeps_her_seat_and_leaks_
                     assert getattr(event, "user", None) not in players
                 assert event.user == "bob"
 
-        new.run(home, f"{ROLL} --zone a")
+        new.run(home, f"{UPGRADE} --zone a")
         until(lambda: seated() == [players] * 2, within_s=60, what="both are at their table")
         assert freed() == ["never came"]
         assert_no_leak()
@@ -356,7 +357,7 @@ def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home)
         rooms = {one: stack.enter_context(client(urls, one)).join(f"of-{one}") for one in users}
         for user in users:
             backend.when_gone(user, user=user, room=f"of-{user}", after_s=after_s)
-        rolling = stack.enter_context(ThreadPoolExecutor()).submit(new.run, home, ROLL)
+        rolling = stack.enter_context(ThreadPoolExecutor()).submit(new.run, home, UPGRADE)
         for user, room in rooms.items():  # Before, while and after each node restarts.
             left_at[user] = time.monotonic()
             room.leave()

@@ -45,7 +45,7 @@ def test_nobody_leaves_in_the_upgrade_and_a_lost_machine_then_ends_its_own_doubt
         def is_certain() -> bool:
             return eve.watch.statuses["nobody"].certain
 
-        zone.on_head("presence restart --rolling --over 5s")
+        zone.on_head("presence restart --rolling --over 5s --closed")
         zone.wait_until_whole(within_s=180)
         until(is_certain, within_s=CERTAIN_S, what="no mark is left")
         head.power_off()

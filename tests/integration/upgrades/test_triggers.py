@@ -38,8 +38,9 @@ class Machine:
     @contextlib.contextmanager
     def serving(self, source, *flags, data="data"):
         flags = (*flags, f"--port={first_of_free_ports(1)}", f"--data={self._folder / data}")
+        flags, environment = (*flags, *self._hook), self._environment(source)
         with (
-            serving(*flags, *self._hook, folder=source, **self._environment(source)) as served,
+            serving(*flags, folder=source, dev=source == ROOT, **environment) as served,
             Backend(served.urls) as backend,
         ):
             yield served.url, backend

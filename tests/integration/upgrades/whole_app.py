@@ -58,7 +58,7 @@ def use_the_kit(backend):
 
 
 def use_the_client(backend, urls, encoding):
-    token = backend.token(encoding, profile={"name": "Cy"})
+    token = backend.token(encoding, join=["y"], say=["y"], users=[encoding], profile={"name": "Cy"})
     with connect(urls, lambda: token, encoding=encoding) as client:
         room, watch = client.join("y", {"n": 1}), client.watch([encoding])
         client.set_intent("dnd")

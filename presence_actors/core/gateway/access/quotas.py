@@ -118,7 +118,7 @@ def account_of(identity: Identity | None, shared_at: str | None = None) -> str |
     """Return the account of a token, or None if no limits per user apply.
 
     Args:
-        identity: The token's identity. An anonymous reader at an open gateway has no user.
+        identity: The token's identity. An anonymous reader at a gateway without a key has no user.
         shared_at: For a shared token, the client's address; empty if no limits apply to that.
     """
     if identity is None or identity.scopes or not identity.user or shared_at == "":

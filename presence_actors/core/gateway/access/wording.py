@@ -21,6 +21,8 @@ _USER: Final = "user:"
 _NAMED_MAX: Final = 3
 _VERBS: Final = {Action.JOIN: "join", Action.WATCH: "watch", Action.SAY: "broadcast in"}
 _PURPOSES: Final = {Action.JOIN: " to join", Action.WATCH: "", Action.SAY: " to broadcast in"}
+#: For a token without any permission.
+_REMEDY: Final = "; name it in the token or a permit, see CHANGELOG.md#name-what-a-token-opens"
 
 
 def ended_permission(user: str, action: Action, topic: str) -> str:
@@ -53,7 +55,9 @@ def missing_permission(
     source = (
         "the token and its permits open" if permits else "no permit was shown, and the token opens"
     )
-    return f"{_denial(user, verb, topic)}; {', and '.join(opened) or f'{source} no {kind}'}"
+    cause = ", and ".join(opened) or f"{source} no {kind}"
+    remedy = "" if permits or token != Grants() else _REMEDY
+    return f"{_denial(user, verb, topic)}; {cause}{remedy}"
 
 
 def _denial(user: str, verb: str, topic: str) -> str:

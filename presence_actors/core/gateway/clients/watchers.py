@@ -46,7 +46,7 @@ class Watchers:
     def add(self, connection: Connection) -> None:
         """Add a connection, held unless its user's blocks are loaded."""
         if not connection.identity.user:
-            return  # An anonymous reader at an open gateway has no blocks.
+            return  # An anonymous reader at a gateway without a key has no blocks.
         view = self._gateway.subscriptions.want_user(connection.credentials.topic)
         self._gateway.subscriptions.pin(view.topic)
         self._by_user.setdefault(view.topic, {})[connection.id] = connection

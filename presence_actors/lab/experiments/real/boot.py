@@ -141,7 +141,7 @@ def _up_options(layout: Layout, knobs: Knobs, addresses: Sequence[str], head: in
     options = [
         f"up --zone {zones_of(layout)[head // size]} --nodes {size} --replicas {replicas}",
         f"--address auto --machines {size}" if size > 1 else f"--link-host {addresses[head]}",
-        f"--host 0.0.0.0 --port {_PORT} --jwt-key-file {TOKEN_KEY_FILE} --timeout 1h",
+        f"--host 0.0.0.0 --port {_PORT} --jwt-key-file {TOKEN_KEY_FILE} --open --timeout 1h",
         f"--link-port {_LINK_PORT} --secret-file {LINK_SECRET_FILE}",
         *(f"--join {addresses[one]}:{_LINK_PORT}" for one in heads_of(layout) if one < head),
         *(f"--knob {name}={span_ms}ms" for name, span_ms in changed),

@@ -173,4 +173,6 @@ def _configs(layout: Layout, knobs: Knobs, places: Sequence[Place]) -> Iterator[
             join=[] if place is first else [f"{first.host}:{first.link_port}"],
             faults=place.allows_faults,
             metrics_port=None,
+            open=True,
+            closed=False,
         )

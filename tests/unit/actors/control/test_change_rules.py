@@ -107,7 +107,7 @@ def test_only_what_a_running_process_cannot_follow_makes_a_new_generation() -> N
     ]
     other = [
         OPEN,
-        with_config(closed=True),
+        with_config(open=True, closed=False),
         with_keys(OLD),
         with_keys(NEW),
         replace(OPEN, release=Release(python="/new/bin/python")),

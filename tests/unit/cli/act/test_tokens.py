@@ -39,7 +39,7 @@ def test_the_options_become_patterns_in_a_token_and_names_in_a_permit():
     assert token.grants == Grants(join=Names(prefixes=("a",)), **rest)
     assert permit.grants == Grants(join=Names(("a*",)), **rest)
     assert token.token_id == permit.token_id == "t-1"
-    assert TokenVerifier(KEY).verify(run("token alice --key-file key")).grants is None
+    assert TokenVerifier(KEY, is_open=True).verify(run("token alice --key-file key")).grants is None
 
 
 @pytest.mark.parametrize("command", ["token", "permit"])
@@ -58,7 +58,7 @@ def test_a_token_is_ephemeral_only_on_request_and_with_a_key():
 
 
 def test_the_client_commands_work_at_a_closed_gateway():
-    grants = TokenVerifier(KEY, closed=True).verify(mint_token("viewer", KEY, "default")).grants
+    grants = TokenVerifier(KEY).verify(mint_token("viewer", KEY, "default")).grants
     assert grants.allows(Action.JOIN, "room:lobby")
     assert grants.allows(Action.WATCH, "user:bob")
 

@@ -55,36 +55,16 @@ def given(content: str | bytes, **flags):
     return given_options(config=FILE, **flags)
 
 
-def refusal(content: str | bytes) -> str:
+def refusal(content: str | bytes, *flags) -> str:
     FILE.write_bytes(content.encode() if isinstance(content, str) else content)
-    result = run_here("config", "check", "--config", str(FILE))
+    result = run_here("config", "check", "--config", str(FILE), *flags)
     assert (result.returncode, result.stdout, result.stderr.count("\n")) == (2, "", 1)
     return result.stderr
 
 
 @pytest.mark.parametrize("key", ["jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_file"])
-@pytest.mark.parametrize("beside", ["proxy = '127.0.0.1'", "public_url = 'wss://app.example'"])
-def test_an_empty_key_is_refused_behind_a_proxy(key, beside):
-    assert f"line 1: {key} = '': must not be empty beside" in refusal(f"{key} = ''\n{beside}")
-
-
-@pytest.mark.parametrize(
-    "content",
-    [
-        "jwt_key_file = ''",
-        "jwt_key_file = ''\npublic_url = 'ws://localhost:8080'",
-        "proxy = '127.0.0.1'",
-        "jwt_key_file = 'key'\njwt_public_keys = ''\nproxy = '127.0.0.1'",
-    ],
-)
-def test_other_empty_or_missing_keys_leave_the_default(content):
-    assert "" not in given(content).settings().key_files.values()
-
-
-def test_a_running_cluster_keeps_its_key_if_the_file_turns_it_empty():
-    running = given("jwt_key_file = 'key'\nproxy = '127.0.0.1'").settings()
-    with pytest.raises(ConfigError, match="must not be empty"):
-        given("jwt_key_file = ''\nproxy = '127.0.0.1'").applied_to(running)
+def test_an_empty_key_is_no_key(key):
+    assert "no key for tokens is given" in refusal(f"{key} = ''")
 
 
 def test_each_field_of_the_configuration_has_an_option():
@@ -172,7 +152,9 @@ def test_a_file_is_read_as_people_save_it(content):
     ],
 )
 def test_an_error_names_the_file_the_line_and_the_key(content, message):
-    assert f"presence: {FILE}, {message}" in refusal(content)
+    assert f"presence: {FILE}, {message}" in refusal(
+        content, *["--dev"] * ("jwt_" not in str(content))
+    )
 
 
 @pytest.mark.slow
@@ -181,8 +163,8 @@ def test_check_reads_key_files_and_starts_nothing(folder):
     assert "line 3: jwt_key = '9 bytes': must have at least 32" in refusal(USUAL)
     (FILE.parent / "key").chmod(0o644)
     assert "can be read by others" in refusal(USUAL)
-    assert "no zone on this machine listens" in refusal("join = '127.0.0.1:1'")
-    result = run_here("config", "check", "--address", "auto", "--zone", "b")
+    assert "no zone on this machine listens" in refusal("join = '127.0.0.1:1'", "--dev")
+    result = run_here("config", "check", "--dev", "--address", "auto", "--zone", "b")
     assert (result.returncode, result.stdout) == (0, "the configuration of zone b is valid\n")
     assert not (folder / "states").exists()
 
@@ -312,17 +294,10 @@ def test_the_shipped_file_is_valid_with_and_without_its_examples():
     assert given_options(config=FILE).settings().config.knobs.auto_away_ms == 300_000
 
 
-@pytest.mark.parametrize("choice", ["", "closed = true", "closed = false"])
-def test_a_public_cluster_gets_a_warning_until_it_is_closed_or_open_on_purpose(choice):
-    FILE.write_text(f"jwt_key_file = 'key'\npublic_url = 'wss://presence.example'\n{choice}")
-    result = run_here("config", "check", "--address", "auto", "--config", str(FILE))
-    assert (result.returncode, "--closed" in result.stderr) == (0, not choice)
-
-
 @pytest.mark.slow
 def test_a_duration_without_a_unit_gets_a_warning():
     FILE.write_text("[settings]\ngrace_connection = 20\nresend_ms = 400\nflush = '4ms'")
-    words = f"config check --address auto --config {FILE} --knob auto-away=300".split()
+    words = f"config check --dev --address auto --config {FILE} --knob auto-away=300".split()
     result = run_here(*words, PRESENCE_KNOB_SNAPSHOT_WAIT="2", PRESENCE_KNOB_DRIFT_MS_MAX="900")
     assert result.returncode == 0
     assert "line 2: grace_connection = 20 means 20 ms" in result.stderr

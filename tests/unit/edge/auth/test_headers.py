@@ -34,7 +34,8 @@ def test_a_missing_listed_or_own_origin_is_allowed(origin: str | None) -> None:
         "https://good.example.evil.example",
         "https://evilgood.example",
         "https://GOOD.example",
-        "https://good.example:443",
+        "https://good.example:80",
+        "https://good.example:4430",
         "https://good.example/",
         "https://good.example@evil.example",
         "http://presence.example",
@@ -97,7 +98,7 @@ def test_a_rebound_name_in_the_host_header_is_seen(header: str | None) -> None:
 def test_the_list_of_origins_is_what_browsers_send() -> None:
     """Anything else would never match, and is a mistake."""
     origins = ["https://app.example", "http://localhost:3000"]
-    assert check_origins(origins, is_open=True) == frozenset(origins)
+    assert check_origins(origins, is_dev=True) == frozenset(origins)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +111,8 @@ def test_the_list_of_origins_is_what_browsers_send() -> None:
         "https://*.example",
         "https://*.example.",
         "https://*app.example",
-        "https://*-team.app.example",
+        "https://*-*.app.example",
+        "https://pr-*",
         "https://a.*.example",
         "https://*.*.example",
         "https://*.app.example/",
@@ -131,7 +133,7 @@ def test_the_list_of_origins_is_what_browsers_send() -> None:
 def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
     """The error names the setting."""
     with pytest.raises(ConfigError, match="allowed_origins"):
-        check_origins([origin], is_open=False)
+        check_origins([origin], is_dev=False)
 
 
 @pytest.mark.parametrize(
@@ -146,7 +148,7 @@ def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
     ],
 )
 def test_an_origin_also_matches_the_form_that_browsers_send(written: str, sent: str) -> None:
-    assert check_origins([written], is_open=True) == {written, sent}
+    assert check_origins([written], is_dev=False) == {written, sent}
 
 
 @pytest.mark.parametrize(
@@ -175,16 +177,56 @@ def test_an_origin_also_matches_the_form_that_browsers_send(written: str, sent: 
 def test_s_cswsh_a_pattern_admits_subdomains_and_no_look_alike(
     origin: str, *, is_allowed: bool
 ) -> None:
-    allowed = check_origins(["https://*.app.example", "http://*.localhost:3000"], is_open=True)
+    allowed = check_origins(["https://*.app.example", "http://*.localhost:3000"], is_dev=False)
     assert origin_allowed(origin, host=HOST, allowed=allowed) is is_allowed
 
 
 def test_s_cswsh_only_a_service_with_a_key_may_admit_all_origins() -> None:
-    allowed = check_origins(["*"], is_open=False)
+    allowed = check_origins(["*"], is_dev=False)
     for origin in ("file://", "null", "https://elsewhere.example"):
         assert origin_allowed(origin, host=HOST, allowed=allowed)
     with pytest.raises(ConfigError, match="needs a key"):
-        check_origins(["https://app.example", "*"], is_open=True)
+        check_origins(["https://app.example", "*"], is_dev=True)
+
+
+@pytest.mark.parametrize(
+    "pattern", ["https://*.vercel.app", "https://pr-*.app.example", "http://*.localhost.example"]
+)
+def test_s_cswsh_without_a_key_a_pattern_must_be_under_localhost(pattern):
+    assert check_origins(["http://*.localhost:3000", "http://pr-*.localhost"], is_dev=True)
+    with pytest.raises(ConfigError, match="needs a key"):
+        check_origins([pattern], is_dev=True)
+
+
+def test_s_cswsh_a_wildcard_within_a_label_stays_within_it():
+    allowed = check_origins(["https://shop-*-acme.vercel.app"], is_dev=False)
+    admitted = {
+        "https://shop-git-main-acme.vercel.app": True,
+        "https://shop-1-acme.vercel.app:443": True,
+        "https://shop--acme.vercel.app": False,
+        "https://shop-1-other.vercel.app": False,
+        "https://shop-1.evil-acme.vercel.app": False,
+        "https://x.shop-1-acme.vercel.app": False,
+        "https://shop-1-acme.vercel.app.evil.example": False,
+    }
+    assert {one: origin_allowed(one, host=HOST, allowed=allowed) for one in admitted} == admitted
+
+
+@pytest.mark.parametrize(
+    ("origin", "host", "is_allowed"),
+    [
+        ("https://presence.example:443", "presence.example", True),
+        ("https://presence.example", "presence.example:443", True),
+        ("http://presence.example:80", "presence.example", True),
+        ("https://[::1]:443", "[::1]", True),
+        ("https://good.example:443", "presence.example", True),
+        ("http://presence.example:443", "presence.example", False),
+        ("http://presence.example", "presence.example:443", False),
+    ],
+)
+def test_a_default_port_does_not_count(origin, host, is_allowed):
+    """React Native on Android copies the port of its URL into Origin, and not into Host."""
+    assert origin_allowed(origin, host=host, allowed=ALLOWED) is is_allowed
 
 
 def test_a_bearer_token_is_found_in_its_header() -> None:

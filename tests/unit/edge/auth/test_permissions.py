@@ -11,7 +11,7 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, PERMISSION_MS_MA
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.tokens import TokenVerifier
-from presence_actors.errors import ConfigError, UsageError
+from presence_actors.errors import UsageError
 from presence_actors.signing.tokens import mint, mint_permit
 
 KEY = b"k" * 32
@@ -38,19 +38,19 @@ def test_a_token_opens_what_its_patterns_name():
     )
 
 
-def test_only_a_token_with_neither_claim_opens_everything():
-    assert VERIFIER.verify(signed()).grants is None
+def test_an_open_gateway_opens_everything_only_to_a_token_with_neither_claim():
+    verifier = TokenVerifier(KEY, is_open=True)
+    assert verifier.verify(signed()).grants is None
     for empty in (signed(rooms={}), signed(users=[]), mint("alice", key=KEY, join=[])):
-        assert VERIFIER.verify(empty).grants == Grants()
+        assert verifier.verify(empty).grants == Grants()
 
 
-def test_at_a_closed_gateway_such_a_token_opens_nothing_unless_it_may_read():
-    closed = TokenVerifier(KEY, closed=True)
-    assert closed.verify(signed()).grants == Grants()
-    assert closed.verify(signed(scope=Scope.KICK)).grants == Grants()
-    assert closed.verify(signed(scope=Scope.READ)).grants is None
+def test_by_default_such_a_token_opens_nothing_unless_it_may_read():
+    assert VERIFIER.verify(signed()).grants == Grants()
+    assert VERIFIER.verify(signed(scope=Scope.KICK)).grants == Grants()
+    assert VERIFIER.verify(signed(scope=Scope.READ)).grants is None
     named = Grants(users=Names(("bob",)))
-    assert closed.verify(signed(scope=Scope.READ, users=["bob"])).grants == named
+    assert VERIFIER.verify(signed(scope=Scope.READ, users=["bob"])).grants == named
 
 
 @BOTH
@@ -129,11 +129,9 @@ def test_a_permit_for_a_thousand_friends_fits_a_frame():
         mint_permit("alice", key=KEY, users=friends)
 
 
-def test_an_open_gateway_says_that_permissions_need_a_key():
+def test_development_mode_says_that_permissions_need_a_key():
     with pytest.raises(TokenRefused, match="no key for permits"):
         TokenVerifier(None).verify_permit(mint_permit("alice", key=KEY, join=["lobby"]))
-    with pytest.raises(ConfigError, match="needs --jwt-key-file"):
-        TokenVerifier(None, closed=True)
     with pytest.raises(UsageError, match="give a key"):
         mint("alice", key=None, join=["lobby"])
 

@@ -55,7 +55,7 @@ def everything(file, tmp_path) -> TokenVerifier:
 @EACH
 def test_a_providers_token_identifies_its_bearer_and_opens_nothing(file, pair):
     verifier = loaded(idp=provider(file))
-    assert not verifier.is_open
+    assert not verifier.is_dev
     for token in (pair.sign(), pair.sign(header={}), pair.sign(aud=["mail", "chat"])):
         identity = verifier.verify(token)
         assert (identity.namespace, identity.user, identity.grants) == (
@@ -129,7 +129,7 @@ def test_public_keys_check_the_tokens_and_permits_of_app_servers(file, pair, pem
         file.write_bytes(b"".join(one.public_pem for one in PAIRS))
     verifier, key = loaded(public_keys=str(file)), pair.private_pem
     identity = verifier.verify(mint("shop", key=key, namespace="a", scopes=[Scope.KICK]))
-    assert (identity.namespace, identity.scopes, identity.grants) == ("a", (Scope.KICK,), None)
+    assert (identity.namespace, identity.scopes) == ("a", (Scope.KICK,))
     assert "bob" in verifier.verify_permit(mint_permit("al", key=key, users=["bob"])).grants.users
     with pytest.raises(TokenRefused, match="for development, as from a kit without a key"):
         verifier.verify("dev:alice")
@@ -227,7 +227,6 @@ def test_an_unusable_file_is_reported_before_the_start(tmp_path, content, words)
         ({"idp": provider("keys", audience="presence-permit")}, "audience of permits"),
         ({"idp": provider("keys", namespace="a/b")}, "idp_ns"),
         ({"idp": provider("keys", scopes=["admin"])}, "one of presence:read"),
-        ({"idp": provider("keys", open=True), "closed": True}, "--closed"),
         ({"idp": provider("keys"), "public_keys": "keys"}, "your own keys"),
         ({"idp": provider("http://login.example/keys")}, "https"),
         ({"public_keys": "https://me:word@login.example/keys"}, "without user and password"),

@@ -61,7 +61,7 @@ def refusal(token: str, verifier: TokenVerifier | None = None) -> TokenRefused:
 
 def test_a_token_identifies_its_bearer() -> None:
     """User, namespace and expiry come from the claims."""
-    identity = TokenVerifier(KEY).verify(forge({**CLAIMS, "ns": "shop-1"}))
+    identity = TokenVerifier(KEY, is_open=True).verify(forge({**CLAIMS, "ns": "shop-1"}))
     assert identity == Identity("shop-1", "alice", FUTURE * 1_000, issued=PAST * 1_000)
 
 
@@ -272,8 +272,8 @@ def test_a_short_key_is_refused() -> None:
 def test_an_open_gateway_accepts_any_name() -> None:
     """`dev:alice` identifies alice, and never expires."""
     verifier = TokenVerifier(None)
-    assert verifier.is_open
-    assert not TokenVerifier(KEY).is_open
+    assert verifier.is_dev
+    assert not TokenVerifier(KEY).is_dev
     assert verifier.verify("dev:alice") == Identity("default", "alice")  # type: ignore[arg-type]
     assert verifier.verify(mint("alice", key=None)).user == "alice"
 
@@ -356,7 +356,7 @@ def test_the_rooms_in_which_she_stays_visible_are_patterns_only_in_a_token() -> 
     verifier = TokenVerifier(KEY)
     token = verifier.verify(mint("eve", key=KEY, keep=["hall"], visible_in=["t*"]))
     assert [name in token.visible_in for name in ("t*", "t1", "hall")] == [True, True, False]
-    assert token.grants is None
+    assert "t1" not in token.grants.join
     permit = verifier.verify_permit(mint_permit("eve", key=KEY, join=["t*"], visible_in=["t*"]))
     assert [name in permit.visible_in for name in ("t*", "t1")] == [True, False]
     assert verifier.verify(mint("eve", key=KEY, keep=["hall"])).visible_in is None
