@@ -1,9 +1,8 @@
-"""Binds each kind of key pair to one algorithm (RFC 8725, 3.1), and parses private keys."""
+"""Parses the private keys that sign tokens, and gives each kind one algorithm."""
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import re
 from typing import Final
 
@@ -14,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_pem
 
-__all__ = ["KEY_RULE", "algorithm_of", "private_key"]
+__all__ = ["RSA_BITS_MIN", "private_key"]
 
 #: RFC 7518, section 3.3.
-_RSA_BITS_MIN: Final = 2048
-KEY_RULE: Final = f"RSA with {_RSA_BITS_MIN} bits or more, P-256 or Ed25519"
+RSA_BITS_MIN: Final = 2048
+_KEY_RULE: Final = f"RSA with {RSA_BITS_MIN} bits or more, P-256 or Ed25519"
 #: What an environment variable often has in place of a line break.
 _ESCAPE: Final = re.compile(rb"(?:\\+[rn])+")
 #: Why PEM cannot be read. The first that matches is the cause.
@@ -31,7 +30,6 @@ _CAUSES: Final = {
 }
 
 
-@functools.lru_cache(maxsize=8)  # Parsing an RSA key takes far longer than signing with it.
 def private_key(pem: bytes) -> tuple[str, object]:
     """Return the algorithm and the key object of a private key.
 
@@ -42,17 +40,17 @@ def private_key(pem: bytes) -> tuple[str, object]:
     try:
         with contextlib.suppress(UnsupportedAlgorithm):
             private = serialization.load_pem_private_key(text, password=None)
-            if algorithm := algorithm_of(private.public_key()):
+            if algorithm := _algorithm_of(private.public_key()):
                 return algorithm, private
     except (ValueError, TypeError) as error:
         cause = next(cause for form, cause in _CAUSES.items() if re.search(form, text, re.DOTALL))
         raise ConfigError("jwt_key", "PEM", cause) from error
-    raise ConfigError("jwt_key", "PEM", f"must be a private key of one of these kinds: {KEY_RULE}")
+    raise ConfigError("jwt_key", "PEM", f"must be a private key of one of these kinds: {_KEY_RULE}")
 
 
-def algorithm_of(public: object) -> str | None:
-    """Return the algorithm of a public key, or None unless the key meets `KEY_RULE`."""
-    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= _RSA_BITS_MIN:
+def _algorithm_of(public: object) -> str | None:
+    """Return the algorithm of a public key, or None unless the key meets `_KEY_RULE`."""
+    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= RSA_BITS_MIN:
         return "RS256"
     if isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, ec.SECP256R1):
         return "ES256"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+import functools
+from typing import Final
 
 import jwt
 from jwt.algorithms import HMACAlgorithm
@@ -14,7 +15,6 @@ from presence_actors.signing.slips import slip_in
 __all__ = [
     "KEY_BYTES_MIN",
     "SECRET_ALGORITHM",
-    "Key",
     "check_secret",
     "signing_key",
     "usual_reading",
@@ -27,25 +27,14 @@ KEY_BYTES_MIN: Final = 32
 _PEM: Final = b"-----BEGIN "
 
 
-class Key(NamedTuple):
-    """A key with its algorithm."""
-
-    algorithm: str
-    #: The bytes of a secret, or a key object of `cryptography`.
-    material: Any
-    kid: str | None = None
-
-    def __repr__(self) -> str:
-        return f"Key({self.algorithm}, kid={self.kid!r})"
-
-
 def usual_reading(key: bytes) -> bytes:
     """Return the reading of a key file to sign with. Any copy of the file has it too."""
     plain = plain_key(key)
     return plain if len(plain) >= KEY_BYTES_MIN else key
 
 
-def signing_key(key: bytes) -> Key:
+@functools.lru_cache(maxsize=8)  # Loading an RSA key takes far longer than signing with it.
+def signing_key(key: bytes) -> jwt.PyJWK:
     """Return the key to sign with, from a secret or from a private key in PEM.
 
     Raises:
@@ -53,12 +42,18 @@ def signing_key(key: bytes) -> Key:
     """
     if _PEM not in key:
         check_secret(key, "jwt_key", "the private key in PEM")
-        return Key(SECRET_ALGORITHM, key)
+        return _bound(SECRET_ALGORITHM, key)
     try:
         from presence_actors.signing.key_pairs import private_key  # noqa: PLC0415  # optional
     except ModuleNotFoundError as error:
         raise ConfigError("jwt_key", "PEM", "needs a package: pip install cryptography") from error
-    return Key(*private_key(key))
+    return _bound(*private_key(key))
+
+
+def _bound(algorithm: str, material: object) -> jwt.PyJWK:
+    """Bind a key to its algorithm. PyJWT warns of a bare key, and its own `Key` is too new."""
+    fields = jwt.get_algorithm_by_name(algorithm).to_jwk(material, as_dict=True)
+    return jwt.PyJWK(fields, algorithm)
 
 
 def check_secret(secret: bytes, setting: str, instead: str) -> None:

@@ -237,7 +237,7 @@ def _new_claims(
 
 def _signed(claims: dict[str, object], key: bytes, characters_max: int) -> str:
     signer = signing_key(key)
-    token = jwt.encode(claims, signer.material, algorithm=signer.algorithm)
+    token = jwt.encode(claims, signer, algorithm=signer.algorithm_name)
     if len(token) > characters_max:
         raise UsageError(
             f"the result has {len(token)} characters; gateways take at most {characters_max}",

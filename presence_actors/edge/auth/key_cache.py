@@ -14,12 +14,10 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from presence_actors.edge.auth.keys import public_keys
+from presence_actors.edge.auth.keys import PUBLIC_KEY_RULE, Key, public_keys
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.runtime.tcp import is_loopback
-from presence_actors.signing.key_pairs import KEY_RULE
-from presence_actors.signing.keys import Key
 
 __all__ = ["KeyCache", "is_address"]
 
@@ -87,7 +85,9 @@ class KeyCache:
         except (OSError, ValueError) as error:
             raise ConfigError(self._setting, self._source, f"cannot be used: {error}") from error
         if not keys:
-            raise ConfigError(self._setting, self._source, f"must have a signing key: {KEY_RULE}")
+            raise ConfigError(
+                self._setting, self._source, f"must have a signing key: {PUBLIC_KEY_RULE}"
+            )
 
     async def start(self) -> None:
         """Start loading, and wait briefly for the first keys."""
@@ -133,7 +133,7 @@ class KeyCache:
         except (aiohttp.ClientError, OSError, ValueError) as error:
             self._failure = str(error) or type(error).__name__
             return False
-        self._failure = "" if keys else f"it has no signing key ({KEY_RULE})"
+        self._failure = "" if keys else f"it has no signing key ({PUBLIC_KEY_RULE})"
         self._keys, self._fresh_as_of = keys, began
         self._wanted.clear()
         return True

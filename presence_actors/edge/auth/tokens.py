@@ -16,12 +16,10 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
-from typing import Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 import jwt
 import msgspec
-from jwt.algorithms import HMACAlgorithm
 
 from presence_actors.config import ClusterConfig, IdentityProvider
 from presence_actors.core.entries import PROFILE_FIELD
@@ -38,11 +36,10 @@ from presence_actors.edge.auth.claims import (
     naming_the_claim,
 )
 from presence_actors.edge.auth.key_cache import KeyCache
-from presence_actors.edge.auth.keys import PUBLIC_ALGORITHMS, secret_keys
+from presence_actors.edge.auth.keys import PUBLIC_ALGORITHMS, Key, secret_keys
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock
 from presence_actors.signing.claims import NAMESPACE_RULE, is_namespace
-from presence_actors.signing.keys import SECRET_ALGORITHM, Key
 from presence_actors.signing.tokens import (
     OPEN_PREFIX,
     OPEN_SERVER_PREFIX,
@@ -84,14 +81,19 @@ PERMITS_PER_SECOND_MAX: Final = 500
 _CHARACTERS_PER_PERMIT: Final = 1024
 
 
-class _Hmac(HMACAlgorithm):
-    """Checks once per secret, instead of once per token, that it is no public key."""
+class _Signed(NamedTuple):
+    """The parts of a token, which are not verified yet."""
 
-    prepare_key = lru_cache(HMACAlgorithm.prepare_key)
+    header: dict[str, Any]
+    payload: bytes
+    signature: bytes
+    #: What the signature covers.
+    text: bytes
 
-
-_SIGNATURES: Final = jwt.PyJWS(algorithms=PUBLIC_ALGORITHMS)
-_SIGNATURES.register_algorithm(SECRET_ALGORITHM, _Hmac(_Hmac.SHA256))
+    def is_by(self, keys: Iterable[Key]) -> bool:
+        """Return whether one of the keys has signed the token."""
+        algorithm = self.header.get("alg")
+        return any(key.has_signed(self.text, self.signature, algorithm) for key in keys)
 
 
 class _Unverified(msgspec.Struct, frozen=True):
@@ -252,22 +254,23 @@ class TokenVerifier:
                 ErrorCode.UNAUTHORIZED,
                 f"the {kind} has {len(token)} characters; at most {characters_max} are allowed",
             )
-        if (payload := _payload(token, self._secrets)) is not None:
-            return payload, None
-        if provider is not None and (payload := _payload(token, provider.secrets)) is not None:
-            return payload, provider
-        if not self._caches or (unverified := _unverified(token)) is None:
+        if (signed := _parsed(token)) is None:
             raise _not_valid(kind)
-        kid, claims = unverified
+        if signed.is_by(self._secrets):
+            return signed.payload, None
+        if provider is not None and signed.is_by(provider.secrets):
+            return signed.payload, provider
+        if not self._caches or (claims := _unverified(signed)) is None:
+            raise _not_valid(kind)
         if provider is not None and (self._public_keys is None or claims.iss in provider.issuers):
             cache = provider.keys
         else:
             cache, provider = self._public_keys, None
         if cache is None:
             raise _not_valid(kind)
-        keys = cache.matching(kid)
-        if (payload := _payload(token, keys)) is not None:
-            return payload, provider
+        keys = cache.matching(signed.header.get("kid"))
+        if signed.is_by(keys):
+            return signed.payload, provider
         if not keys and cache.request_load(claims.iat):
             raise TokenRefused(
                 ErrorCode.UNAVAILABLE, f"this gateway has not loaded the {kind}'s key; try again"
@@ -409,12 +412,12 @@ def _not_valid(kind: str) -> TokenRefused:
     )
 
 
-def _payload(token: str, keys: Iterable[Key]) -> bytes | None:
-    """Return the payload if one of the keys has signed the token, with that key's algorithm."""
-    for key in keys:
-        with contextlib.suppress(*_PARSE_ERRORS):
-            payload: bytes = _SIGNATURES.decode(token, key.material, [key.algorithm])
-            return payload
+def _parsed(token: str) -> _Signed | None:
+    """Return the parts of a well-formed token. They are read once, whatever the number of keys."""
+    with contextlib.suppress(*_PARSE_ERRORS):
+        parts = jwt.api_jws.decode_complete(token, options={"verify_signature": False})
+        text = token.rpartition(".")[0].encode()
+        return _Signed(parts["header"], parts["payload"], parts["signature"], text)
     return None
 
 
@@ -431,15 +434,11 @@ def _mended(payload: bytes) -> bytes:
         raise ValueError(LONE_SURROGATE) from error
 
 
-def _unverified(token: str) -> tuple[str | None, _Unverified] | None:
-    """Return the ``kid`` and the claims of a token that may be signed with a private key."""
-    with contextlib.suppress(msgspec.DecodeError, *_PARSE_ERRORS):
-        parts = _SIGNATURES.decode_complete(token, options={"verify_signature": False})
-        header = parts["header"]
-        if header.get("alg") in PUBLIC_ALGORITHMS:
-            return header.get("kid"), msgspec.json.decode(
-                _mended(parts["payload"]), type=_Unverified
-            )
+def _unverified(signed: _Signed) -> _Unverified | None:
+    """Return the claims of a token that may be signed with a private key."""
+    if signed.header.get("alg") in PUBLIC_ALGORITHMS:
+        with contextlib.suppress(msgspec.DecodeError, *_PARSE_ERRORS):
+            return msgspec.json.decode(_mended(signed.payload), type=_Unverified)
     return None
 
 

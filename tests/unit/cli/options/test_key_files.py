@@ -109,7 +109,7 @@ def test_public_and_private_keys(save):
     token = run_here("token", "alice", "--key-file", str(save(pair.private_pem.decode()))).stdout
     for document in (pair.public_pem, jwks(pair)):
         [key] = public_keys(save(document.decode()).read_bytes())
-        assert jwt.decode(token.strip(), key.material, [key.algorithm], audience=AUDIENCE)
+        assert jwt.decode(token.strip(), key.material, key.algorithms, audience=AUDIENCE)
     with pytest.raises(ValueError, match="private key"):
         public_keys(save(pair.private_pem.decode()).read_bytes())
 

@@ -7,7 +7,7 @@ import json
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, rsa
 
 from presence_actors.core.grants import Grants, Names, Scope
 from presence_actors.core.vocabulary import ErrorCode
@@ -165,7 +165,8 @@ FORGED = {
     ),
     "the JWKS as a secret": lambda: relabelled(RSA, {"alg": "HS256"}, jwks(*PAIRS)),
     "our PEM as a secret": lambda: relabelled(OWN, {"alg": "HS256"}, OWN.public_pem),
-    "the right key with another algorithm": KeyPair(RSA.kid, "PS256", RSA.private).sign,
+    "another curve's algorithm": KeyPair(EC.kid, "ES384").sign,
+    "another curve's name": lambda: relabelled(ED, {"alg": "Ed448", "kid": ED.kid}),
     "the right key with another label": lambda: relabelled(EC, {"alg": "RS256", "kid": EC.kid}),
     "the kid of another key": lambda: EC.sign(header={"kid": RSA.kid}),
     "a signature of zeros": lambda: f"{EC.sign().rpartition('.')[0]}.{segment(bytes(64))}",
@@ -184,11 +185,38 @@ def test_s_jwt_alg_no_forgery_passes_a_public_key_or_learns_why(everything, name
     assert refused.value.message == NOT_VALID
 
 
+SIGNERS = {
+    **{name: KeyPair("key", name, RSA.private) for name in ("RS384", "RS512", "PS256", "PS512")},
+    **{name: KeyPair("key", name) for name in ("ES384", "ES512", "EdDSA")},
+    "Ed25519": KeyPair("key"),
+    "Ed448": KeyPair("key", private=ed448.Ed448PrivateKey.generate()),
+}
+
+
+@pytest.mark.parametrize("name", SIGNERS)
+@pytest.mark.parametrize("form", ["labelled", "unlabelled", "PEM"])
+def test_a_provider_may_sign_with_any_usual_algorithm(file, name, form):
+    pair = SIGNERS[name]
+    jwk = pair.jwk | {"alg": name} if form == "labelled" else pair.jwk
+    file.write_bytes(pair.public_pem if form == "PEM" else json.dumps({"keys": [jwk]}).encode())
+    token = relabelled(pair, {"alg": name, "kid": pair.kid})
+    assert loaded(idp=provider(file)).verify(token).user == "alice"
+
+
+def test_s_jwt_alg_a_label_binds_an_rsa_key_and_both_names_of_eddsa_are_one(file):
+    keys = [RSA.jwk | {"alg": "RS256"}, ED.jwk | {"alg": "Ed25519"}]
+    file.write_text(json.dumps({"keys": keys}))
+    verifier = loaded(idp=provider(file))
+    assert verifier.verify(RSA.sign()).user == verifier.verify(ED.sign()).user == "alice"
+    with pytest.raises(TokenRefused, match="token is not valid"):
+        verifier.verify(KeyPair(RSA.kid, "PS256", RSA.private).sign())
+
+
 def test_keys_that_are_weak_broken_or_for_other_uses_are_skipped():
     skipped = [
         KeyPair("short", "RS256", rsa.generate_private_key(65537, 1024)).jwk,  # noqa: S505
-        KeyPair("P-384", "ES384", ec.generate_private_key(ec.SECP384R1())).jwk,
-        RSA.jwk | {"alg": "PS256"},
+        KeyPair("secp256k1", "ES256K", ec.generate_private_key(ec.SECP256K1())).jwk,
+        RSA.jwk | {"alg": "RSA-OAEP"},
         RSA.jwk | {"use": "enc"},
         RSA.jwk | {"key_ops": ["encrypt"]},
         RSA.jwk | {"n": 7},
