@@ -26,6 +26,7 @@ APP_S = 120
 @pytest.fixture(scope="module")
 def sources(tmp_path_factory):
     old = source_of(RELEASE, tmp_path_factory.mktemp("old"))
+    (old / "js/node_modules").symlink_to(JS_FOLDER / "node_modules")
     return {"old": old, "new": ROOT}
 
 
