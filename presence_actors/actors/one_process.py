@@ -43,6 +43,7 @@ from presence_actors.storage.folders import make_folder
 from presence_actors.storage.record_file import RecordFile
 from presence_actors.storage.worker_disk import files_of_zone
 
+_ANOTHER_FOLDER: Final = "choose another with --data"
 _LOOPBACK: Final = "127.0.0.1"
 _POLL_SECONDS: Final = 0.005
 #: Enough to read the records of millions of users.
@@ -251,8 +252,8 @@ def _require_startable(settings: Settings) -> None:
 
 
 @contextlib.contextmanager
-def held_folder(folder: Path, zone: str) -> Iterator[None]:
-    """Hold a data folder, or raise `UsageError` if it is unusable or in use."""
+def held_folder(folder: Path, zone: str, *, if_in_use: str = _ANOTHER_FOLDER) -> Iterator[None]:
+    """Hold a data folder, or raise `UsageError` if it is unusable or in use, with that advice."""
     with contextlib.ExitStack() as stack:
         try:
             if not folder.exists():
@@ -262,7 +263,7 @@ def held_folder(folder: Path, zone: str) -> Iterator[None]:
             # First the folder: SQLite's locks do not hold against another server of this process.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise _unusable(folder, "another server is using it") from error
+            raise _unusable(folder, "another server is using it", if_in_use) from error
         except OSError as error:
             raise _unusable(folder, str(error.strerror)) from error
         if not os.access(folder, os.W_OK):
@@ -271,13 +272,13 @@ def held_folder(folder: Path, zone: str) -> Iterator[None]:
             try:
                 RecordFile(path).close()
             except FileLocked as error:
-                raise _unusable(folder, f"another process is using {path.name}") from error
+                raise _unusable(
+                    folder, f"another process is using {path.name}", if_in_use
+                ) from error
             except DiskError:
                 continue  # The worker deals with a damaged file.
         yield
 
 
-def _unusable(folder: Path, reason: str) -> UsageError:
-    return UsageError(
-        f"the data folder {folder} cannot be used ({reason})", remedy="choose another with --data"
-    )
+def _unusable(folder: Path, reason: str, remedy: str = _ANOTHER_FOLDER) -> UsageError:
+    return UsageError(f"the data folder {folder} cannot be used ({reason})", remedy=remedy)

@@ -6,7 +6,10 @@ lazily, so that `--help` stays fast. An expected failure must print one line and
 tests are in `tests/unit/cli` and `tests/integration/cli`.
 """
 
+import codecs
 import gc
+import io
+import json
 import signal
 import sys
 from typing import Final
@@ -19,6 +22,8 @@ _INTERRUPTED_STATUS: Final = 130
 #: Exit status of a program killed by SIGPIPE. The signal itself stays ignored, because a closed
 #: socket would also raise it.
 _BROKEN_PIPE_STATUS: Final = 141
+#: Of an error that quotes a huge input, only this much of its start and its end is printed.
+_ERROR_END_CHARACTERS: Final = 1_000
 #: Imports create many objects and no garbage, so frequent collections only slow a command's start.
 _COLLECT_AFTER_OBJECTS: Final = 50_000
 
@@ -29,6 +34,7 @@ def main() -> None:
         _print_error(UsageError("the commands do not run on Windows", remedy="use WSL"))
         sys.exit(_USAGE_STATUS)
     gc.set_threshold(_COLLECT_AFTER_OBJECTS)
+    _escape_unprintable()
     # Imported here, because the laboratory's commands import this package for its helpers.
     from presence_actors.cli.commands import app
     from presence_actors.runtime.process import ENDING_SIGNALS
@@ -60,6 +66,21 @@ def main() -> None:
         raise
 
 
+def _escape_unprintable() -> None:
+    """Escape what the output's encoding lacks. JSON's escapes keep the meaning of `--json`."""
+
+    def escaped(error: UnicodeError) -> tuple[str, int]:
+        assert isinstance(error, UnicodeEncodeError)  # noqa: S101  # nothing is read from there
+        return json.dumps(error.object[error.start : error.end])[1:-1], error.end
+
+    codecs.register_error("presence.escape", escaped)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="presence.escape")
+
+
 def _print_error(error: PresenceError) -> None:
     # Print one line even if the error quotes text with line breaks.
-    print("presence:", " ".join(str(error).split()), file=sys.stderr)  # noqa: T201
+    line = " ".join(str(error).split())
+    if len(line) > 2 * _ERROR_END_CHARACTERS:
+        line = f"{line[:_ERROR_END_CHARACTERS]} ... {line[-_ERROR_END_CHARACTERS:]}"
+    print("presence:", line, file=sys.stderr)  # noqa: T201

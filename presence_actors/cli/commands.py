@@ -1,5 +1,6 @@
 """Assembles the command line. No other module of the service imports the laboratory."""
 
+import re
 from typing import Annotated, Any, Final
 
 import typer
@@ -45,6 +46,20 @@ class _Commands(TyperGroup):
                 arranged[name] = commands[name]
                 arranged[name].rich_help_panel = heading
         super().__init__(commands=arranged | commands, **options)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  # private types
+        _tidy_help(self, ctx)
+        return super().parse_args(ctx, args)
+
+
+def _tidy_help(command: Any, context: Any) -> None:  # noqa: ANN401
+    """Keep Typer from showing a type for a switch, and from breaking lines as the source does."""
+    command.help = re.sub(r"(?<=\S)\n(?=\S)", " ", command.help or "")
+    for parameter in command.get_params(context):
+        if getattr(parameter, "is_flag", False):
+            parameter.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _tidy_help(subcommand, context)
 
 
 app = typer.Typer(

@@ -14,9 +14,19 @@ _NAME_CHARACTERS_MAX: Final = 30
 _DEPTH_MAX: Final = 32
 _TOO_DEEP: Final = f"keys and values may be nested at most {_DEPTH_MAX} levels deep"
 
-_KEY: Final = r"""[\w\-."' ]+?"""
-_HEADER: Final = re.compile(rf"\s*\[+({_KEY})\]+\s*(#.*)?")
-_ASSIGNMENT: Final = re.compile(rf"\s*({_KEY})\s*=")
+# No pattern may backtrack over a run of characters, since one line can fill the file.
+_KEY: Final = r"""[\w\-."' ]++"""
+_HEADER: Final = re.compile(rf"\s*+\[++({_KEY})\]++\s*+(#.*)?")
+_ASSIGNMENT: Final = re.compile(rf"\s*+({_KEY})\s*+=")
+#: Comments, and the four kinds of strings, even if they are not closed.
+_QUOTED: Final = re.compile(
+    r"#[^\n]*+"
+    r'|"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}'
+    r"|'''(?:[^']|'(?!''))*+'{0,5}"
+    r'|"(?:[^"\\\n]|\\.)*+"?'
+    r"|'[^'\n]*+'?",
+    re.DOTALL,
+)
 _SWITCH: Final = re.compile(
     r"^([ \t]*[\w.-]+[ \t]*=[ \t]*)(true|false)\b", re.IGNORECASE | re.MULTILINE
 )
@@ -49,12 +59,8 @@ def read_entries(path: Path, kind: str, remedy: str) -> list[Entry]:
         UsageError: The file cannot be read, is empty, or is not TOML.
     """
     text = _read_text(path, kind, remedy)
-    lines: dict[KeyPath, int] = {}
-    for key_path, number in _key_lines(text):
-        # Checked first, because the parser's work grows with the square of a key's parts.
-        if len(key_path) > _DEPTH_MAX:
-            raise UsageError(f"{path}, line {number}: {_TOO_DEEP}")
-        lines[key_path] = number
+    _require_short_keys(path, text)
+    lines = dict(_key_lines(text))
     document = _parse(path, text)
     if _is_deeper(document, _DEPTH_MAX):
         raise UsageError(f"{path}: {_TOO_DEEP}")
@@ -89,6 +95,14 @@ def _read_text(path: Path, kind: str, remedy: str) -> str:
         ) from error
 
 
+def _require_short_keys(path: Path, text: str) -> None:
+    """Refuse a key of many parts, also in an inline table. The parser's work is their square."""
+    bare = _QUOTED.sub(lambda found: "\n" * found[0].count("\n"), text)
+    for number, line in enumerate(bare.split("\n"), start=1):
+        if any(word.count(".") >= _DEPTH_MAX for word in re.split("[=,]", line)):
+            raise UsageError(f"{path}, line {number}: {_TOO_DEEP}")
+
+
 def _parse(path: Path, text: str) -> dict[str, Any]:
     """Parse TOML, in which `True` and `FALSE` count too. An error never quotes a value."""
     # Text that is pasted from a web page has no-break spaces.
@@ -102,7 +116,8 @@ def _parse(path: Path, text: str) -> dict[str, Any]:
         line = int(found[2] or text.rstrip().count("\n") + 1)
         key = _ASSIGNMENT.match(text.split("\n")[line - 1])
         # A key file that was given by mistake may look like a long name and `=`.
-        subject = key[1] if key and len(key[1]) <= _NAME_CHARACTERS_MAX else "this line"
+        name = key[1].strip() if key else ""
+        subject = name if 0 < len(name) <= _NAME_CHARACTERS_MAX else "this line"
         if re.match("Cannot (overwrite|declare)", found[1]):
             raise UsageError(
                 f"{path}, line {line}: {subject} repeats an earlier one", remedy="remove one"

@@ -125,7 +125,8 @@ def _restore_at_start(file: Path, folder: Path, config: ClusterConfig, *, as_jso
     from presence_actors.actors.one_process import held_folder
 
     content = read_backup(file)
-    with held_folder(folder, config.zone):
+    advice = "leave out --data to restore into the running service, or stop that first"
+    with held_folder(folder, config.zone, if_in_use=advice):
         require_own_records(config, folder)
         leave_in_folder(content, folder, config.zone)
     _warn_of_webhooks(content)

@@ -206,7 +206,7 @@ def test_pages_of_the_online_users_continue_at_any_gateway_and_replica(monkeypat
             assert [len(page["users"]) for page in pages] == [*7 * [4], 2]
             assert len((await backend.room("x")).entries) == 30
 
-            # The worker of an earlier release answers no question for a slice.
+            # A silent worker answers no question for a slice.
             del cluster.workers[0].process.inquiries._handlers[SLICE_SUBJECT]
             online = backend.online()
             statuses = {one.user: one async for one in online}

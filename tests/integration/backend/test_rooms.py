@@ -82,7 +82,7 @@ async def test_the_list_needs_its_scope_keeps_to_its_tenant_and_trusts_no_older_
             status, body = await get(f"/v1/rooms?{wrong}", LISTER)
             assert (status, wrong.partition("=")[0] in body["message"]) == (400, True)
 
-        # The worker of an earlier release knows only the subject of the online users.
+        # This worker answers only the question for the online users.
         del cluster.workers[0].process.inquiries._handlers[ROOMS_SUBJECT]
         assert (await listed(rooms), rooms.complete) == ([RoomCount("shared", 1, 1)], True)
         del cluster.workers[1].process.inquiries._handlers[ROOMS_SUBJECT]

@@ -131,7 +131,7 @@ async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_reco
         await socket.send_json({"type": "hello", "token": login()})
         refusal = await answer(type="sub", topics=["news", "team"])
         assert (refusal["target"], refusal["action"]) == ("room:team", "watch")
-        assert "topic" not in refusal, "released clients would take it for room data"
+        assert "topic" not in refusal, "clients would take it for room data"
         for bad in (good[:-4], permit("eve")):
             assert (await answer(type="set", topic="team", permit=bad))["code"] == "forbidden"
         assert (await answer(type="sub", users=["bob"], permit=good))["type"] == "ok"

@@ -150,7 +150,7 @@ def test_a_running_server_is_backed_up_and_restored(tmp_path):
         assert "intents: 1," in run_here("backup", str(backup), **first).stdout
         assert (tmp_path / "a/a/control").stat().st_mode & 0o777 == 0o600
         refused = run_here("restore", str(backup), f"--data={tmp_path}/a/a/data", **first)
-        assert "another server is using it" in refused.stderr
+        assert "another server is using it); leave out --data to restore" in refused.stderr
     assert not list(tmp_path.glob(".partial*"))
     with serving("--port", port, **second) as served, Backend(served.url) as backend:
         assert "2 added" in run_here("restore", str(backup), **second).stdout

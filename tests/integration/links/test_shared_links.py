@@ -50,7 +50,7 @@ class Hosted:
 
 @asynccontextmanager
 async def two_nodes(*, paired: int = 2) -> AsyncIterator[list[Hosted]]:
-    """Yield w0, g0, w1 and g1. Seats that are not paired say hello like an earlier release."""
+    """Yield w0, g0, w1 and g1. Seats that are not paired name no partner."""
     seats = [Hosted(role, index) for index in range(2) for role in ("worker", "gateway")]
     for worker, gateway in [seats[:2], seats[2:]][:paired]:
         worker.process.pair_with(gateway.process)

@@ -27,3 +27,19 @@ def test_the_help_puts_every_command_into_a_group_and_the_demo_first():
     assert headings[:2] == ["Options", "Get started"]
     assert "Commands" not in headings
     assert re.findall(r"(?m)^│ (\w+)", shown)[0] == "demo"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "sentence"),
+    [
+        ("", "for a closed pipe, and 130 after Ctrl-C."),
+        ("restore", "count as void, and a user whom"),
+        ("config show", "Show this message and exit."),
+    ],
+)
+def test_the_help_gives_switches_no_type_and_breaks_no_sentence(command, sentence, monkeypatch):
+    monkeypatch.setattr("typer.rich_utils.MAX_WIDTH", 1_000)
+    shown = run_here(*command.split(), "--help").stdout
+    assert sentence in shown
+    assert "bool" not in shown.lower()
