@@ -69,8 +69,8 @@ def test_verdicts_of_other_code_or_options_do_not_count(
 def test_a_journal_of_another_format_is_refused_by_its_version(tmp_path: Path) -> None:
     path = tmp_path / "seeds"
     Journal(path, OPTIONS)
-    assert path.read_text(encoding="utf-8").startswith('{"version":3,')
-    for head, version in (('{"code":"a","options":{}}', 1), ('{"version":4,"code":"a"}', 4)):
+    assert path.read_text(encoding="utf-8").startswith('{"version":4,')
+    for head, version in (('{"code":"a","options":{}}', 1), ('{"version":3,"code":"a"}', 3)):
         path.write_text(f"{head}\n", encoding="utf-8")
         with pytest.raises(UsageError, match=f"has format {version}, and this release reads"):
             Journal(path, OPTIONS)
