@@ -226,7 +226,7 @@ regressions: $(STAMP)
 	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from tests/simulation/regressions.txt
 
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
-	$(BIN)/python -m tests.mutants
+	$(BIN)/python -m tests.mutants $(ARGS)
 
 rivals: $(STAMP) examples/rivals/node_modules  ## put ours and real rivals under the same faults (ROWS=cut SYSTEMS="redis ours" for a part)
 	PRESENCE=$(BIN)/presence PYTHON=$(BIN)/python examples/rivals/run $(ARGS)

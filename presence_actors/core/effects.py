@@ -119,13 +119,13 @@ class Save(msgspec.Struct, frozen=True, tag=True):
     """Write changes to the worker's file, all or none. Answered by `SaveAnswered`."""
 
     changes: list[ShardChanges]
-    #: Set on the periodic save, which is the time to sync the file and to check on it.
+    #: Set on the periodic save, which is the time to tidy the file.
     is_whole: bool
     #: Whether to remove every trace of deleted records from the file afterwards.
     purges: bool = False
     #: The shards to delete before the changes are written, because they have moved away.
     cleared: list[ShardKey] = []
-    #: Whether to wait for the disk even if the save is not whole.
+    #: Whether to wait for the disk, so that this save and all before it survive a loss of power.
     syncs: bool = False
 
 

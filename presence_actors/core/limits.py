@@ -340,11 +340,11 @@ BRIEF_STALL_MS: Final = 3_000
 #: The slice of a gateway's tick that one job (lists, sweeps, attaching) may use. A unit is about
 #: one status sent to one client. Beyond: in later ticks, so that heartbeats and links go between.
 WORK_PER_TICK: Final = 800
-#: The time between two saves of intents and notification records, and of all other changes. Both
-#: bound what a crash of all replicas can lose.
+#: The time between two saves for which no caller waits: of webhooks' records and the like, and of
+#: all other changes. Both bound what a crash of all replicas can lose of those.
 SAVE_URGENT_MS: Final = 50
 SAVE_INTERVAL_MS: Final = 2_000
-#: Duration of one save. Beyond: the disk counts as slow, and a handover stops waiting for it.
+#: Duration of one save. Beyond: the disk counts as failing, and nothing waits for it.
 SAVE_SLOW_MS: Final = 5_000
 #: Records in one save, and in one batch of a handover. Beyond: the rest follow in the next.
 SAVED_ROWS_MAX: Final = 5_000

@@ -41,7 +41,7 @@ from presence_actors.core.ids import (
     zone_of,
 )
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.core.vocabulary import Err, ErrorCode
 
 __all__ = [
     "DURABLE",
@@ -73,8 +73,8 @@ __all__ = [
     "Said",
     "Segment",
     "Timing",
-    "TriggerAnswer",
     "TriggerOrder",
+    "Verdict",
     "Worker",
     "ZoneReport",
 ]
@@ -281,6 +281,8 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     urgent: bool = False
     #: The id of the sending replica, if that is not the id of its worker (`WorkerMachine`).
     sender: NodeId | None = None
+    #: If set, the receiver is to sync its file, and to return this number in `GossipAck.saved`.
+    asks: _Number = 0
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -333,10 +335,12 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     lapses: dict[NodeId, tuple[NodeId, ...]] = {}
     #: The sender's verdict, and how far back it reaches.
     memory: tuple[Memory, _Number] | None = None
+    #: Whether the sender will answer `GossipDelta.asks`. Its disk may be failing, for example.
+    can_save: bool = False
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """The answer to a delta that was urgent or was not merged, with the receiver's vector."""
+    """The answer to a delta that was urgent, asked or was not merged, with a vector."""
 
     shard: ShardId
     receiver: NodeId
@@ -349,6 +353,8 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     lost: bool = False
     #: As in `GossipDelta`.
     sender: NodeId | None = None
+    #: `GossipDelta.asks` of a delta that the sender has synced, with all before it.
+    saved: _Number = 0
 
 
 class FileEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -511,14 +517,19 @@ class TriggerOrder(msgspec.Struct, frozen=True, array_like=True):
     cancels: bool
 
 
-class TriggerAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """Says that a replica has saved an order, or else why it has refused that."""
+class Verdict(msgspec.Struct, frozen=True, array_like=True):
+    """Says that a trigger or the records so far are saved, or else why they are not."""
 
     request: RequestId
     code: ErrorCode | None = None
     message: str = ""
     #: Whether the order has ended an armed trigger. None with a refusal.
     ended: bool | None = None
+
+    @property
+    def refusal(self) -> Err | None:
+        """The error for the caller, if any."""
+        return None if self.code is None else Err(code=self.code, message=self.message)
 
 
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -543,6 +554,8 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: Whether this completes the announcement. The gateway's rows that it omits have ended.
     whole: bool = False
     triggers: list[TriggerOrder] = []
+    #: Asks for a `Verdict` with this id, once all records that the replica has by now are saved.
+    asks: RequestId | None = None
 
 
 class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -612,7 +625,11 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: If set, the intents stamped before this time have reached all holders and a disk. Sent with
     #: the intents of a first attachment, and in answer to `wants_vectors`.
     settled_before: _Wall = WallMs(0)
-    triggers: list[TriggerAnswer] = []
+    #: The answers to `Operations.triggers`, and to `Operations.asks`.
+    triggers: list[Verdict] = []
+    verdicts: list[Verdict] = []
+    #: Set with `opens`, except by release 0.5.0, which answers no `Operations.asks`.
+    gives_verdicts: bool = False
 
 
 Body = Attach | Operations | Changed

@@ -62,7 +62,7 @@ class RecordFile:
     """A file that is open for writing, and locked against all other processes and threads.
 
     A commit reaches the operating system at once, and so survives the death of the process. Only
-    `sync` waits for the disk. Calls may come from any thread, but one at a time.
+    one that `syncs` waits for the disk. Calls may come from any thread, but one at a time.
 
     Args:
         path: The file, which is created if it is missing, and migrated if it is old.
@@ -95,6 +95,8 @@ class RecordFile:
             version = _version_of(database, path)
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA synchronous = NORMAL")
+            database.execute("PRAGMA fullfsync = ON")  # On macOS, fsync stops at the disk's cache.
+            self._syncs = False
             tables.migrate(database, version)
             # The first write transaction takes the lock.
             database.executescript("BEGIN IMMEDIATE; COMMIT")
@@ -111,9 +113,15 @@ class RecordFile:
         """Read all records that are valid."""
         return read_content(self._database, on_progress)
 
-    def write(self, changes: Iterable[ShardChanges], cleared: Iterable[ShardKey] = ()) -> None:
+    def write(
+        self,
+        changes: Iterable[ShardChanges],
+        cleared: Iterable[ShardKey] = (),
+        *,
+        syncs: bool = False,
+    ) -> None:
         """Delete the `cleared` shards and apply the changes, or raise `DiskError` and do none."""
-        with self._transaction():
+        with self._transaction(syncs=syncs):
             for key in cleared:
                 tables.delete_shard(self._database, key)
             tables.write_changes(self._database, changes)
@@ -164,8 +172,11 @@ class RecordFile:
             self._close()
 
     @contextlib.contextmanager
-    def _transaction(self) -> Iterator[None]:
+    def _transaction(self, *, syncs: bool = False) -> Iterator[None]:
         with translated_errors(), self._database:
+            if syncs != self._syncs:
+                self._database.execute(f"PRAGMA synchronous = {'FULL' if syncs else 'NORMAL'}")
+                self._syncs = syncs
             self._database.execute("BEGIN")
             yield
             lineage = (_lineage_of(self._descriptor) + _LINEAGE_STEP) % _LINEAGES

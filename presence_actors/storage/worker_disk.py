@@ -11,7 +11,7 @@ Some damage leaves valid files, and goes unnoticed unless another replica makes 
 
 * A file is replaced by an intact older one, or by that of another service.
 * The folder is emptied, or a file is deleted together with its witness.
-* After a crash, the `-wal` file is lost or cut short. That costs the last 2 s, like a power cut.
+* After a crash, the `-wal` file is lost or cut short. That costs the last 2 s.
 * A value changes in the tables `shards` or `sessions`, which have no checksums.
 """
 
@@ -116,7 +116,7 @@ class WorkerDisk:
         self.incidents: list[str] = []
         #: {file: why some of its records have not been read}. Replaced, and never changed.
         self.unread: dict[Path, str] = {}
-        #: The size of the file and its log after the latest read or save.
+        #: The size of the file and its log after the latest read or whole save.
         self.size_bytes = 0
         #: The number of shards read so far. It shows that a long read is not stuck.
         self.progress = 0
@@ -125,7 +125,7 @@ class WorkerDisk:
         self._is_read = False
         #: Whether it has ever been read. From then on, the machine can write it again.
         self._was_read = False
-        #: Whether records were written since the last sync.
+        #: Whether the log has records that the file itself lacks.
         self._is_dirty = False
         #: The result of `read_ahead`, until `read` returns it.
         self._found: DiskRead | None = None
@@ -184,7 +184,7 @@ class WorkerDisk:
         """
         if self._file is not None and self._is_read:
             try:
-                if not save.is_whole or self._file.is_in_place():
+                if self._file.is_in_place():
                     self._write(self._file, save)
                     return None
                 self._close()
@@ -220,15 +220,16 @@ class WorkerDisk:
             self._taken.popitem()[1].close()
 
     def _write(self, file: RecordFile, save: Save) -> None:
-        file.write(save.changes, save.cleared)
+        file.write(save.changes, save.cleared, syncs=save.syncs)
         if save.purges:
             file.purge()
         self._is_dirty |= any(one.records for one in save.changes)
-        if (save.is_whole or save.syncs) and self._is_dirty:
+        if save.is_whole and self._is_dirty:
             file.sync()
             self._is_dirty = False
         self._set_trouble(None)
-        self._note_size()
+        if save.is_whole:
+            self._note_size()
 
     def _note_size(self) -> None:
         with contextlib.suppress(OSError):

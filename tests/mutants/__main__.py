@@ -1,7 +1,8 @@
 """`make mutants`: inserts each bug of `seeded.py` into a copy of the project and runs its tests.
 
 A mutant is caught if a test fails with it, and then passes without it. The exit status is 1 if a
-mutant is not caught, or cannot be inserted because the source has changed.
+mutant is not caught, or cannot be inserted because the source has changed. Arguments pick the
+mutants whose names contain one of them.
 """
 
 from __future__ import annotations
@@ -91,7 +92,8 @@ def _run_mutant(mutant: Mutant, copy: Path) -> tuple[bool, str]:
 
 
 def main() -> int:
-    """Run all mutants, two at a time. Each job has one copy of the project."""
+    """Run the mutants, two at a time. Each job has one copy of the project."""
+    mutants = [one for one in MUTANTS if any(word in one.name for word in sys.argv[1:] or [""])]
     found: dict[str, tuple[bool, str]] = {}
     copies: SimpleQueue[Path] = SimpleQueue()
 
@@ -105,11 +107,11 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(_JOBS) as pool:
         for job in range(_JOBS):
             copies.put(_copy_project(Path(folder, str(job))))
-        futures = {pool.submit(run, mutant): mutant.name for mutant in MUTANTS}
+        futures = {pool.submit(run, mutant): mutant.name for mutant in mutants}
         for future in track(as_completed(futures), "mutants", total=len(futures)):
             found[futures[future]] = future.result()
     table = Table("mutant", "caught by")
-    for mutant in MUTANTS:
+    for mutant in mutants:
         caught, how = found[mutant.name]
         table.add_row(mutant.name, how if caught else f"[red]NOT CAUGHT[/]: {how}")
     console = Console()

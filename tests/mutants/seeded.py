@@ -19,6 +19,8 @@ _PROGRESS: Final = "presence_actors/core/replica/webhooks/progress.py"
 _LANES: Final = "presence_actors/core/replica/lanes.py"
 _COUNTS: Final = "tests/simulation/test_trigger_progress.py"
 _SLOW_APP: Final = "tests/simulation/test_slow_receiver.py"
+_CONFIRMATIONS: Final = "presence_actors/core/replica/confirmations.py"
+_SAVED: Final = "tests/simulation/test_confirmations.py"
 _SEATS: Final = "tests/simulation/test_triggers.py"
 _LEASE: Final = "presence_actors/core/shared/doubt_lease.py"
 _ATTENDANCE: Final = "presence_actors/core/replica/gateways/attendance.py"
@@ -564,12 +566,68 @@ MUTANTS: Final = (
         "cannot_save",
     ),
     Mutant(
-        "save intents only with the periodic save",
+        "let a caller wait for the pause between two saves",
         "presence_actors/core/replica/disk_writer.py",
-        "if self._has_failed or not self._urgent:",
+        "(not self._awaited) * SAVE_URGENT_MS",
+        "SAVE_URGENT_MS",
+        _SAVED,
+        "in_a_loop",
+    ),
+    Mutant(
+        "confirm a save that is not synced",
+        "presence_actors/core/replica/disk_writer.py",
+        "syncs = bool(self._confirming) or any(one.records for one in changes)",
+        "syncs = False",
+        _PROMISE,
+        "a-blackout",
+    ),
+    Mutant(
+        "confirm a save that leaves records for the next",
+        "presence_actors/core/replica/disk_writer.py",
+        "if saving.records == replica.maps()[DURABLE].log_position:",
         "if True:",
-        "tests/simulation/test_disks.py",
-        "after_100_ms",
+        _SAVED,
+        "no_room",
+    ),
+    Mutant(
+        "confirm a write that one of two replicas has saved",
+        _CONFIRMATIONS,
+        "_COPIES: Final = 2",
+        "_COPIES: Final = 1",
+        _PROMISE,
+        "a-blackout",
+    ),
+    Mutant(
+        "confirm a write that no disk has",
+        _CONFIRMATIONS,
+        "elif not copies:",
+        "elif False:",
+        _SAVED,
+        "full_disks",
+    ),
+    Mutant(
+        "give up a peer whose messages a stall has left unread",
+        _CONFIRMATIONS,
+        "(0 if has_stalled else now.instant)",
+        "now.instant",
+        _SAVED,
+        "wakes_from_a_stall",
+    ),
+    Mutant(
+        "forget a record once a replica has acknowledged it",
+        "presence_actors/core/gateway/upstream/shard.py",
+        "self.saves.keep(self._durable)",
+        "pass",
+        _SAVED,
+        "dies_after",
+    ),
+    Mutant(
+        "ask a new replica to save before it has the gateway's rules",
+        "presence_actors/core/gateway/upstream/shard.py",
+        "self.saves.take_back() | self._durable, None",
+        "self.saves.take_back() | self._durable, True",
+        _SAVED,
+        "only_the_last_replica",
     ),
     Mutant(
         "let an older intent with a greater turn reveal a user",
@@ -1303,8 +1361,8 @@ MUTANTS: Final = (
     Mutant(
         "answer the call for a trigger before the save",
         "presence_actors/core/replica/trigger_orders.py",
-        "if not self._has_disk:",
-        "if True:",
+        "self._confirmations.hold(answer, attachment.gather_answer)",
+        "attachment.gather_answer(answer)",
         _SEATS,
         "cannot_lose",
     ),

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from presence_actors.core.commands import Forget, WhenGone
 from presence_actors.core.events import ActRequested
-from presence_actors.core.messages import TriggerAnswer
+from presence_actors.core.messages import Verdict
 from tests.simulation.seats import AFTER_MS, Club, S
 
 pytestmark = pytest.mark.simulation
@@ -75,4 +75,4 @@ def test_a_trigger_of_a_forgotten_user_is_ended_by_no_call(club) -> None:
 
 def test_the_answer_of_a_replica_of_0_4_0_says_neither() -> None:
     older = msgspec.msgpack.encode([7, None, ""])
-    assert msgspec.msgpack.decode(older, type=TriggerAnswer).ended is None
+    assert msgspec.msgpack.decode(older, type=Verdict).ended is None

@@ -58,13 +58,12 @@ def restart(world: World, **options) -> None:
 
 
 def choose(world: World, users: list[str], text: str, *, gateway: int = 0, status="dnd") -> None:
-    """Set intents over HTTP, and run until 100 ms after the last answer."""
+    """Set intents over HTTP, and run until the last answer."""
     requests = [
         world.act(G[gateway], Choose(one, Intent(status=status, text=text))) for one in users
     ]
     assert world.run_until(lambda: all(one in world.acted for one in requests), 5_000)
     assert not any(world.acted[one].refusal for one in requests)
-    world.run(100)
 
 
 def shown(world: World, users: list[str]) -> list[StatusFrame]:
@@ -90,11 +89,12 @@ def placed_shards(world: World) -> set[tuple[str, int, int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(*range(4)))
-def test_an_intent_survives_the_death_of_all_processes_after_100_ms(seed: int) -> None:
+def test_an_intent_survives_the_loss_of_all_power_as_it_is_confirmed(seed: int) -> None:
     world = started(seed)
     for number in range(3):
         choose(world, USERS[:20], f"text {number}", gateway=0)
         choose(world, USERS[20:], f"text {number}", gateway=1)
+        world.disks.lose_power()
         restart(world)
         assert texts(world) == {f"text {number}"}
 
@@ -222,7 +222,8 @@ def test_a_file_is_filled_again_after_trouble(trouble: str) -> None:
         world.disks.full.add(W[0])
     else:
         world.disks.replace(W[0], File())
-    choose(world, USERS[20:], "kept")
+    for user in USERS[20:]:  # A full disk confirms none of them.
+        world.act(G[0], Choose(user, Intent(status="dnd", text="kept")))
     world.run(SAVED_MS)
     world.disks.full.clear()
     world.run(SAVED_MS)

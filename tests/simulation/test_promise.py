@@ -303,7 +303,12 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 #: Each has once broken the promise, or catches a mutant.
 SCHEDULES = {path.stem: path for path in sorted(ROOT.glob("tests/simulation/schedules/*.toml"))}
-IN_THE_GATE = ("three-short-cuts", "a-reboot-and-two-cuts", "a-late-link-between-two-machines")
+IN_THE_GATE = (
+    "three-short-cuts",
+    "a-reboot-and-two-cuts",
+    "a-late-link-between-two-machines",
+    "a-blackout-that-takes-a-disk",
+)
 
 
 @pytest.mark.slow

@@ -21,6 +21,7 @@ from presence_actors.lab.sim.promise.judge import (
     Stay,
     Timed,
     Trigger,
+    Write,
 )
 
 ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:5]
@@ -344,3 +345,25 @@ def test_a_cancelled_trigger_is_not_owed_and_must_not_come() -> None:
     assert trigger_breaches(record, 60, unwanted=40 * S, cancelled=41 * S) == [
         ("cancelled trigger", 60)
     ]
+
+
+def rules_broken_by(write: Write, *faults: tuple[int, int], lost: int | None = None) -> list[str]:
+    record = record_of(faults=tuple((begin * S, end * S) for begin, end in faults))
+    record.writes, record.lost_disks = [write], [] if lost is None else [(lost * S, "a")]
+    return [breach.rule for breach in Judge(record).breaches()]
+
+
+def test_a_write_must_be_confirmed_unless_there_is_a_fault() -> None:
+    assert rules_broken_by(Write("ann", "a", 10 * S, 15 * S, {"a": True})) == []
+    assert rules_broken_by(Write("ann", "a", 10 * S)) == ["unconfirmed write"]
+    assert rules_broken_by(Write("ann", "a", 10 * S), (14, 50)) == []
+
+
+@pytest.mark.parametrize("is_kept", [{}, {"a": False}, {"a": True, "b": False}])
+def test_only_a_second_fault_that_takes_a_disk_excuses_a_lost_write(is_kept) -> None:
+    write = Write("ann", "a", 10 * S, 11 * S, is_kept)
+    assert rules_broken_by(write, (5, 50), lost=20) == []
+    assert rules_broken_by(write, (5, 50)) == ["lost write"]
+    assert rules_broken_by(write, (11, 50), lost=20) == ["lost write"]
+    assert rules_broken_by(write, (5, 50), lost=9) == ["lost write"]
+    assert rules_broken_by(write, (5, 15), (100, 150), lost=100) == ["lost write"]

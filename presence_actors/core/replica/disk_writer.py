@@ -4,8 +4,10 @@ The disk follows the change logs like a peer: it has a position in each, and not
 for it. One `Save` is under way at a time. A slow disk therefore gets larger batches, and a failed
 save is repeated from the same positions.
 
-Records that must not be lost (`ReplicaMachine.urgent_position`) go out within `SAVE_URGENT_MS`.
-All other changes, and the session notes, go out every `SAVE_INTERVAL_MS`.
+While a caller waits (`confirmations`), each save begins as soon as the last has ended. Other urgent
+records (`ReplicaMachine.urgent_position`) go out within `SAVE_URGENT_MS`, and the remaining changes
+and the session notes every `SAVE_INTERVAL_MS`. A save with records is synced, so whatever counts as
+saved survives a loss of power. One with only session notes is not, which spares an idle disk.
 
 After users were forgotten, such a save also *purges* the file. That rewrites all of it and delays
 other saves, so purges take at most a twentieth of the time. A shard that has moved away is
@@ -90,6 +92,9 @@ class DiskWriter:
         self._saved: dict[ShardId, SavedUpTo] = {}
         #: {shard: its urgent position}, until the file has reached that.
         self._urgent: dict[ShardId, int] = {}
+        #: The shards for which a caller waits: for the next save, and for the one under way.
+        self._awaited: dict[ShardId, None] = {}
+        self._confirming: dict[ShardId, None] = {}
         #: What the file will have after the save that is under way; None if there is none.
         self._saving: dict[ShardId, SavedUpTo] | None = None
         #: When the last save began.
@@ -118,6 +123,8 @@ class DiskWriter:
         """Stop following a replica that the worker has dropped."""
         for table in (self._saved, self._saving or {}, self._urgent, self._deleting, self._purging):
             table.pop(shard, None)
+        for shards in (self._awaited, self._confirming):
+            shards.pop(shard, None)
 
     def clear(self, key: ShardKey, now: Now) -> None:
         """Delete a shard from the file with the next save."""
@@ -133,6 +140,10 @@ class DiskWriter:
         if not self.has_saved(shard, position):
             self._urgent[shard] = position
 
+    def note_awaited(self, shard: ShardId) -> None:
+        """Save and sync a shard at once. That is so even if it is unchanged, and tests the disk."""
+        self._awaited[shard] = None
+
     def start_over(self, now: Now) -> None:
         """Save everything again, because the file is new or was out of reach."""
         self._saved, self._has_failed = {}, False
@@ -140,6 +151,7 @@ class DiskWriter:
             replica.note_saved(_NOTHING_SEEN)
         if self._saving is not None:
             self._saving, self._deleting, self._purging, self._save = {}, {}, {}, None
+            self._end_confirming(is_saved=False)
         self.flush(now)
 
     def flush(self, now: Now) -> None:
@@ -150,6 +162,7 @@ class DiskWriter:
         """Record the outcome of the save that was under way."""
         saving, self._saving, self._has_failed = self._saving or {}, None, not is_saved
         save, self._save = self._save or Save([], is_whole=False), None
+        self._end_confirming(is_saved=is_saved)
         if save.purges:
             self._end_purge(now, is_saved=is_saved)
         if is_saved:
@@ -166,6 +179,11 @@ class DiskWriter:
         # Tombstones may be dropped before the disk recovers.
         self._saved = {shard: SavedUpTo(saved.records) for shard, saved in self._saved.items()}
         self._next_whole = Instant(now.instant + SAVE_INTERVAL_MS)
+
+    def _end_confirming(self, *, is_saved: bool) -> None:
+        shards, self._confirming = self._confirming, {}
+        for shard in shards:
+            self._replicas[shard].confirmations.end_save(is_saved=is_saved)
 
     def _end_purge(self, now: Now, *, is_saved: bool) -> None:
         pause_ms = _PURGE_PAUSE * (now.instant - self._began) if is_saved else _PURGE_RETRY_MS
@@ -200,11 +218,11 @@ class DiskWriter:
         """Return when the next save is due, or None while one is under way."""
         if self._saving is not None:
             return None
-        if self._has_failed or not self._urgent:
+        if self._has_failed or not (self._urgent or self._awaited):
             return self._next_whole
-        return min(self._next_whole, Instant(self._began + SAVE_URGENT_MS))
+        return min(self._next_whole, Instant(self._began + (not self._awaited) * SAVE_URGENT_MS))
 
-    def take_save(self, now: Now, *, has_strays: bool = False, syncs: bool = False) -> Save | None:
+    def take_save(self, now: Now, *, has_strays: bool = False) -> Save | None:
         """Return the save that is due, if any. A purge waits until the strays are discarded."""
         due = self.deadline()
         if due is None or now.instant < due:
@@ -214,8 +232,8 @@ class DiskWriter:
             self._next_whole = now.next_multiple(SAVE_INTERVAL_MS, after_ms=JITTER_MS)
         self._began, self._saving, self._deleting = now.instant, {}, {}
         changes: list[ShardChanges] = []
-        room = SAVED_ROWS_MAX
-        for shard in dict.fromkeys([*self._urgent, *(self._replicas if is_whole else ())]):
+        room, others = SAVED_ROWS_MAX, self._replicas if is_whole else ()
+        for shard in dict.fromkeys([*self._awaited, *self._urgent, *others]):
             one, self._saving[shard] = changes_since(
                 self._replicas[shard],
                 ShardKey(self._shards, shard),
@@ -227,6 +245,8 @@ class DiskWriter:
                 one = msgspec.structs.replace(one, dropped=dropped)
                 self._deleting[shard] = len(dropped)
             changes.append(one)
+            if shard in self._awaited:
+                self._begin_confirming(shard, self._saving[shard])
             room -= len(one.records)
             if not room:
                 self._next_whole = now.instant
@@ -235,11 +255,18 @@ class DiskWriter:
         if purges:
             self._purging = self._swept(changes)
             purges = bool(self._purging) or self.is_clearing
-        syncs = syncs or any(self._replicas[shard].orders.unsaved for shard in self._saving)
+        syncs = bool(self._confirming) or any(one.records for one in changes)
         self._save = Save(
             changes, is_whole=is_whole, purges=purges, cleared=self._cleared.copy(), syncs=syncs
         )
         return self._save
+
+    def _begin_confirming(self, shard: ShardId, saving: SavedUpTo) -> None:
+        """Let the callers count on a save, unless it leaves records for the next."""
+        replica = self._replicas[shard]
+        if saving.records == replica.maps()[DURABLE].log_position:
+            self._confirming[shard] = self._awaited.pop(shard)
+            replica.confirmations.begin_save()
 
     def _swept(self, changes: list[ShardChanges]) -> dict[ShardId, VersionVector]:
         """Return the sweeps that wait for a purge, and whose session notes are in `changes`."""

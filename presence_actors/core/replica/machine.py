@@ -25,7 +25,7 @@ The main rules (see the invariants in ARCHITECTURE.md):
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from crdt import KeyHasher, LWWMap, Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
@@ -53,8 +53,10 @@ from presence_actors.core.messages import (
     Operations,
     PeerMessage,
     Reach,
+    Verdict,
 )
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
+from presence_actors.core.replica.confirmations import Confirmations
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.departure import Departure, membership_of
 from presence_actors.core.replica.gateways.attachments import AttachedGateway, AttachedGateways
@@ -102,6 +104,7 @@ class ReplicaMachine:
         awaited: WorkerReturns | None = None,
         began: Instant | None = None,
         shards: int = 1,
+        is_disk_in_trouble: Callable[[Now], bool] | None = None,
         _lanes: Lanes | None = None,
     ) -> None:
         is_ready = first and not has_disk
@@ -115,6 +118,8 @@ class ReplicaMachine:
         self._context = context
         self._replicas = replicas
         self._history = history
+        self._has_disk = has_disk
+        self._is_disk_in_trouble = is_disk_in_trouble or (lambda _now: False)
 
         liveness = self._liveness = GatewayLiveness(zone_of(node), knobs, returns)
         records = DurableRecords(context, liveness.news, has_webhooks=speaks, has_disk=has_disk)
@@ -126,9 +131,10 @@ class ReplicaMachine:
         attached = self._attached = AttachedGateways(knobs)
 
         self._writer = Writer(context, records, gossip, attached, liveness, history)
-        self.orders = TriggerOrders(context, records, self._writer, has_disk=has_disk)
         self.triggers = None if records.webhooks is None else records.webhooks.triggers
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
+        self.confirmations = Confirmations(context, gossip, self._receiver)
+        self._orders = TriggerOrders(context, records, self._writer, self.confirmations)
         self._readiness = Readiness(context, gossip, attached, first=first, has_disk=has_disk)
         self._reachability = Reachability(
             context, gossip, attached, liveness, self._readiness, memory, first=first
@@ -243,7 +249,9 @@ class ReplicaMachine:
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
         has_work = self._records.webhooks is not None or self.progress.has_work
-        has_output = self._context.effects or has_work or self.is_sending
+        has_output = (
+            self._context.effects or has_work or self.confirmations.is_busy or self.is_sending
+        )
         self._due = min(self._due, now.instant if has_output else self._gossip.next_round)
         return True
 
@@ -289,6 +297,8 @@ class ReplicaMachine:
             peer.has_more_records_at = self._context.now.instant if delta.more else None
         # The only peer needs no round for its own rows.
         self._writer.publish(delta.map, result, gossips=len(self._gossip) > 1)
+        if delta.asks and peer.is_local and not self.departure.is_closed:
+            self.confirmations.asked[sender] = delta.asks
         if delta.urgent:
             receiver.answer(sender, delta.map, delta.transfer, accepted=True)
         if not self._context.is_ready and self._readiness.note_delta(peer, delta):
@@ -350,7 +360,9 @@ class ReplicaMachine:
             self._writer.write_urgent(intents)
             self._write_rules(attachment, body.durable)
         if body.triggers:
-            self.orders.execute(attachment, body.triggers)
+            self._orders.execute(attachment, body.triggers)
+        if body.asks is not None:
+            self.confirmations.hold(Verdict(body.asks), attachment.gather_verdict)
         self._writer.write(PRESENCE, body.end_requests)
         self._attached.follow(attachment, body, self._context)
         if body.wants_vectors:
@@ -407,13 +419,26 @@ class ReplicaMachine:
         webhooks = self._records.webhooks
         notify_at = None if webhooks is None else self._notify(webhooks)
         due = min(self._gossip.next_round, self._next_cleanup)
-        self._due = min(due, notify_at or due, self.erasure.deadline() or due)
+        confirm_at = self._confirm() if self.confirmations.is_busy else None
+        self._due = min(due, notify_at or due, confirm_at or due, self.erasure.deadline() or due)
         if self._writer.owes_old_intents and self._context.reach.ready:
             self._writer.send_old_intents()
         if self._attached.send_changes(self._context) or self.progress.has_work:
             self._due = now.instant
         effects, self._context.effects = self._context.effects, []
         return effects
+
+    def _confirm(self) -> Instant | None:
+        """Send the verdicts that are due, and return when to look again."""
+        now = self._context.now
+        if not self._has_disk:
+            self.confirmations.begin_save()
+            self.confirmations.end_save(is_saved=True)
+        return self.confirmations.run_due(
+            now,
+            can_save=not self._is_disk_in_trouble(now),
+            has_stalled=self._stall_guard.is_active(now.instant),
+        )
 
     def _forget(self) -> None:
         """Drop one batch of expired rows, and schedule the next one soon if more remain."""
@@ -492,6 +517,8 @@ class ReplicaMachine:
                 awaited_s=awaited_s,
                 lapses=self._liveness.lapses.copy(),
                 memory=self._reachability.memory.report(now),
+                # A closed replica may delete its file before the others have saved what is new.
+                can_save=not (self.departure.is_closed or self._is_disk_in_trouble(now)),
             )
         else:
             messages = gossip.deltas(now, ready=context.is_ready)

@@ -215,7 +215,7 @@ class Persistence:
             self._drop_misplaced()
         effects: list[Send | Save | Discard] = [*self._hand_over(now)]
         has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
-        save = self.writer.take_save(now, has_strays=has_strays, syncs=self._receiver.owes_acks)
+        save = self.writer.take_save(now, has_strays=has_strays)
         if save is not None:
             effects.append(save)
         if has_strays:
@@ -465,11 +465,6 @@ class HandoverReceiver:
     def has_acks(self, now: Now) -> bool:
         """Return whether a batch is saved, or is waiting for a disk that is in trouble."""
         return bool(self._adopted) and bool(self._acks(now))
-
-    @property
-    def owes_acks(self) -> bool:
-        """Whether a sender waits for a save, after which it may delete its own copy."""
-        return bool(self._adopted)
 
     def take_acks(self, now: Now) -> list[Send]:
         """Acknowledge the batches for which `has_acks` holds."""

@@ -1,19 +1,15 @@
-"""Sets and cancels triggers for gateways, and answers once the worker's file has the change.
-
-Other commands are answered before the save. But a lost trigger would leave a lock for ever, unless
-every app had a timer to set its triggers again.
-"""
+"""Sets and cancels triggers for gateways. A replica decides, so that no gateway loads a room."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from crdt import Row
 from presence_actors.core.ids import zone_of
 from presence_actors.core.limits import TRIGGERS_PER_SHARD_MAX, TRIGGERS_PER_TARGET_MAX
-from presence_actors.core.messages import TriggerAnswer, TriggerOrder
+from presence_actors.core.messages import TriggerOrder, Verdict
+from presence_actors.core.replica.confirmations import Confirmations
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.replica.records.durable import DurableRecords
@@ -40,35 +36,28 @@ class TriggerOrders:
     """Executes the orders that one replica gets."""
 
     def __init__(
-        self, context: Context, records: DurableRecords, writer: Writer, *, has_disk: bool
+        self,
+        context: Context,
+        records: DurableRecords,
+        writer: Writer,
+        confirmations: Confirmations,
     ) -> None:
         self._context = context
         self._records = records
         self._writer = writer
-        self._has_disk = has_disk
-        #: The answers that wait for the file to reach a position in the durable log.
-        self.unsaved: deque[tuple[int, AttachedGateway, TriggerAnswer]] = deque()
+        self._confirmations = confirmations
 
     def execute(self, attachment: AttachedGateway, orders: Iterable[TriggerOrder]) -> None:
-        """Write or refuse each order."""
+        """Refuse each order, or write it and answer once it is saved."""
         for order in orders:
             if (refusal := self._refusal(order)) is not None:
-                attachment.gather_answer(TriggerAnswer(order.request, *refusal))
+                attachment.gather_answer(Verdict(order.request, *refusal))
                 continue
             record = self._record_for(order)
-            answer = TriggerAnswer(order.request, ended=self._ends_one(order, record))
+            answer = Verdict(order.request, ended=self._ends_one(order, record))
             if record is not None:
                 self._writer.write_urgent([record])
-            position = self._writer.save_soon()
-            self.unsaved.append((position, attachment, answer))
-        if not self._has_disk:
-            self.answer(lambda _position: True)
-
-    def answer(self, is_saved: Callable[[int], bool]) -> None:
-        """Send the answers whose positions the file has reached."""
-        while self.unsaved and is_saved(self.unsaved[0][0]):
-            _, attachment, answer = self.unsaved.popleft()
-            attachment.gather_answer(answer)
+            self._confirmations.hold(answer, attachment.gather_answer)
 
     def _refusal(self, order: TriggerOrder) -> tuple[ErrorCode, str] | None:
         if (webhooks := self._records.webhooks) is None:

@@ -25,7 +25,6 @@ cursors.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -343,8 +342,9 @@ class WorkerMachine:
             case DiskRead():
                 disk.note_read(event, now)
             case SaveAnswered(is_saved=is_saved):
+                waiting = [s for s, one in self._replicas.items() if one.confirmations.is_busy]
                 disk.writer.note_answer(now, is_saved=is_saved)
-                for shard in [shard for shard, one in self._replicas.items() if one.orders.unsaved]:
+                for shard in waiting:
                     self._wake(shard)
             case FlushRequested():
                 disk.writer.flush(now)
@@ -475,6 +475,7 @@ class WorkerMachine:
             awaited=self._returns,
             began=self._started if is_from_start else None,
             shards=self._shards,
+            is_disk_in_trouble=None if disk is None else disk.writer.is_in_trouble,
             _lanes=self._lanes,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
@@ -526,8 +527,6 @@ class WorkerMachine:
         due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
         for shard in dict.fromkeys([*waiting[1:], *waiting[:1], *due]):
             replica = self._replicas[shard]
-            if replica.orders.unsaved and disk is not None:
-                replica.orders.answer(partial(disk.writer.is_settled, shard, now=now))
             effects = replica.tick(now)
             batch.take(_signed(effects, replica.node) if shard in self._dropped else effects)
             self._deadlines[shard] = replica.deadline()
@@ -535,6 +534,8 @@ class WorkerMachine:
                 self._sending[shard] = None
             if disk is not None and (position := replica.urgent_position):
                 disk.writer.note_urgent(shard, position)
+            if disk is not None and replica.confirmations.asked:
+                disk.writer.note_awaited(shard)
             if disk is not None and (progress := replica.progress).misplaced:
                 disk.forward_misplaced(replica, progress.take_misplaced(), now)
         if self._notifies:

@@ -1,7 +1,8 @@
 """Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions.
 
-Status 200 means that a replica has the command, and 503 that the outcome is uncertain. A
-repeat that says when the command was first made has the same effect as sending it once.
+Status 200 means that a replica has the command, and that any records in it are saved. 503 means
+that the outcome is uncertain. A repeat that says when the command was first made has the same
+effect as sending it once.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ __all__ = [
 ]
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 10
+PLAN_VERSION: Final = 11
 #: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6

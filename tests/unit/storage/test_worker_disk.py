@@ -352,11 +352,17 @@ def test_a_moved_file_and_its_name_are_synced_before_the_source_goes(tmp_path, m
     assert not source.exists()
 
 
-@pytest.mark.parametrize("syncs", [False, True])
-def test_an_urgent_save_is_synced_only_on_request(disk: WorkerDisk, syncs: bool) -> None:
+def test_a_commit_waits_for_the_disk_only_on_request(disk: WorkerDisk) -> None:
     disk.read([])
-    disk.save(Save(CHANGES, is_whole=False, syncs=syncs))
-    assert (CHANGES[0].records[0].key[1].encode() in disk.path.read_bytes()) is syncs
+    for syncs, level in ((True, 2), (False, 1), (True, 2)):  # SQLite's FULL and NORMAL.
+        disk.save(Save(CHANGES, is_whole=False, syncs=syncs))
+        assert disk._file._database.execute("PRAGMA synchronous").fetchone() == (level,)
+
+
+def test_no_save_goes_to_a_file_that_has_been_deleted(disk: WorkerDisk) -> None:
+    disk.read([])
+    disk.path.unlink()
+    assert disk.save(Save(CHANGES, is_whole=False, syncs=True)) is not None
 
 
 def test_no_statement_has_a_numbered_placeholder() -> None:

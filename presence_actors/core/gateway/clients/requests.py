@@ -266,7 +266,7 @@ class ClientRequests:
         gateway.accept(connection_id, message.id)
 
     def _on_intent(self, connection: Connection, session: Session, message: Intent) -> None:
-        """Write an intent to the durable map. The `ok` follows when a replica has stored it."""
+        """Write an intent to the durable map. The `ok` follows when it is saved."""
         gateway = self._gateway
         error = intent_error(message)
         if error is not None:

@@ -1,8 +1,9 @@
-"""Executes the commands of the HTTP API, and answers once replicas have acknowledged them.
+"""Executes the commands of the HTTP API, and answers once replicas have them.
 
 Like a query, a command first waits up to `snapshot_wait_ms` for the topics that it depends on. It
-is then written, and answered when every affected replica has acknowledged it. A command may still
-take effect after its caller has timed out.
+is then written. One that writes records is answered when they are saved, or cannot be
+(`core.replica.confirmations`). One for sessions is answered when every affected replica has
+acknowledged it, whatever the disks do. A command may take effect after its caller has timed out.
 
 A command that its caller may have abandoned does not begin. The caller has repeated it at another
 gateway and gone on, so it would end a later session, or undo a later command.
@@ -13,7 +14,7 @@ topics, and is refused without them.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
-* `WhenGone` sets or cancels a trigger (`triggers`), and is answered once a replica has saved that.
+* `WhenGone` sets or cancels a trigger (`triggers`).
 * `Explain` (`explanations`) and the commands of `walks` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
@@ -27,6 +28,7 @@ arrives, and again when it moves, so an earlier act could look later and silentl
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -63,6 +65,7 @@ from presence_actors.core.gateway.http.walks import answer_walk
 from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
 from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.upstream.shard import ShardQueue
 from presence_actors.core.grants import Action, Scope
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import WallMs
@@ -80,7 +83,7 @@ from presence_actors.core.shared.end_requests import (
 )
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry
-from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, OwnIntent
+from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]
 
@@ -99,16 +102,13 @@ class _Waiting(NamedTuple):
     topics: list[Topic]
 
 
+@dataclass(slots=True)
 class _Written:
-    """A command that waits for `missing` more acknowledgements."""
+    """A command whose result waits for `missing` more answers of replicas."""
 
-    __slots__ = ("at", "intent", "missing", "session")
-
-    def __init__(self, at: WallMs, missing: int, session: SessionKey | None) -> None:
-        self.at = at
-        self.missing = missing
-        self.session = session
-        self.intent: OwnIntent | None = None
+    result: CommandResult
+    missing: int
+    session: SessionKey | None = None
 
 
 class Commands:
@@ -119,7 +119,7 @@ class Commands:
     ) -> None:
         self._gateway = gateway
         self._permissions = permissions
-        self.forgetting = ForgetCommands(gateway)
+        self.forgetting = ForgetCommands(gateway, self._take_report)
         self.explanations = Explanations(gateway, connections)
         self.triggers = TriggerCommands(gateway)
         self._rules = RuleCommands(gateway)
@@ -154,16 +154,23 @@ class Commands:
         until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
         self._deadlines.renew(event.request, until)
 
-    def note_acknowledged(self, request: RequestId) -> None:
-        """Record one acknowledgement of a command, and answer after the last one."""
-        written = self._written.get(request)
-        if written is None:
-            return
+    def end_wait(self, request: RequestId, refusal: Err | None = None) -> None:
+        """Record one answer that a command waits for, and answer the command after the last."""
+        written = self._written[request]
         written.missing -= 1
+        if refusal is not None:
+            written.result = CommandResult(request, refusal=refusal)
         if not written.missing:
-            del self._written[request]
-            self._results.append(CommandResult(request, written.at, intent=written.intent))
-            self.timer.wake()
+            self._gateway.effects.append(self._written.pop(request).result)
+
+    def _take_report(self, report: CommandResult) -> None:
+        """Take how far an erasure has come. The command that began it also waits for a save."""
+        if (written := self._written.get(report.request)) is None:
+            self._gateway.effects.append(report)
+            return
+        if written.result.refusal is None:
+            written.result = report
+        self.end_wait(report.request)
 
     def run_due(self) -> None:
         """Execute the commands that have their topics or have waited long enough.
@@ -267,7 +274,7 @@ class Commands:
         if isinstance(outcome, Err):
             self._results.append(CommandResult(event.request, refusal=outcome))
         elif outcome.topics:
-            self._await(event, outcome.topics, outcome.at or now.wall, None)
+            self._await_save(event, outcome.topics, outcome.at or now.wall)
         else:
             self._results.append(CommandResult(event.request, now.wall, privacy=outcome.privacy))
 
@@ -288,9 +295,7 @@ class Commands:
             case Choose() | AmendIntent() | ReadIntent() as command:
                 self._on_intent(event, command, topic, is_loaded=is_loaded)
             case Forget() as command:
-                self._results += self.forgetting.execute(
-                    event.request, event.namespace, command, event.made, is_loaded=is_loaded
-                )
+                self._forget(event, command, topic, is_loaded=is_loaded)
             case Explain() as command:
                 standing = self.explanations.standing(event.namespace, command)
                 self._results.append(CommandResult(event.request, standing=standing))
@@ -300,6 +305,17 @@ class Commands:
                 self._publish(event, command, topic)
             case Withdraw() as command:
                 self._withdraw(event, command, topic)
+
+    def _forget(
+        self, event: ActRequested, command: Forget, topic: Topic, *, is_loaded: bool
+    ) -> None:
+        early = self.forgetting.execute(
+            event.request, event.namespace, command, event.made, is_loaded=is_loaded
+        )
+        self._results += early
+        if not (early or command.only_reports):
+            self._await_save(event, [topic], self._gateway.now.wall)
+            self._written[event.request].missing += 1  # The report.
 
     def _on_intent(
         self, event: ActRequested, command: IntentCommand, topic: Topic, *, is_loaded: bool
@@ -316,17 +332,18 @@ class Commands:
             self._results.append(CommandResult(event.request, intent=intent))
         else:
             request = gateway.pending_acks.add_command(event.request)
-            written = self._written[event.request] = _Written(gateway.now.wall, 1, None)
+            result = CommandResult(event.request, gateway.now.wall)
+            written = self._written[event.request] = _Written(result, 1)
             age_ms = self._age_ms(event)
             if isinstance(command, AmendIntent):
                 registry.amend_intent(topic, user, replace(command.change, age_ms=age_ms), request)
-                written.intent = registry.intents.own(topic, user)
+                written.result = replace(result, intent=registry.intents.own(topic, user))
             elif not age_ms:
                 registry.set_intent(topic, user, command.intent, gateway.now.instant, request)
             elif (made := registry.intents.date_repeat(topic, user, age_ms)) is not None:
                 registry.set_intent(topic, user, command.intent, made, request)
             else:
-                gateway.upstreams.of(topic).queue.confirm(request)
+                gateway.upstreams.of(topic).queue.confirm_saved(request)
 
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:
@@ -346,7 +363,7 @@ class Commands:
             is_logout=command.revoke,
         )
         self._request_end(event, topic, row)
-        self._await(event, [topic], until, None)
+        (self._await_save if command.revoke else self._await)(event, [topic], until)
 
     def _request_end(self, event: ActRequested, topic: Topic, row: Row) -> None:
         """Queue an end request, unless it is a repeat's and would replace a later one."""
@@ -393,7 +410,7 @@ class Commands:
         row = row_in(self._gateway.subscriptions.get(topic), command.user, command.session)
         since = decode_entry(row.value).since if row is not None and row.live else event.made
         if session is None:
-            self._await(event, [topic], since or self._gateway.now.wall, None)
+            self._await(event, [topic], since or self._gateway.now.wall)
         else:
             self._confirm(event, session, list(session.entries))
 
@@ -413,7 +430,7 @@ class Commands:
             ref=entry_ref((topic, command.user, command.session)),
         )
         self._request_end(event, topic, row)
-        self._await(event, topics, until, None)
+        self._await(event, topics, until)
 
     def _publish(self, event: ActRequested, command: Publish, topic: Topic) -> None:
         registry = self._gateway.registry
@@ -544,12 +561,27 @@ class Commands:
             self._results.append(CommandResult(event.request, session.since))
 
     def _await(
-        self, event: ActRequested, topics: list[Topic], at: WallMs, session: SessionKey | None
+        self,
+        event: ActRequested,
+        topics: list[Topic],
+        at: WallMs,
+        session: SessionKey | None = None,
     ) -> None:
-        upstreams = {one.shard: one for one in map(self._gateway.upstreams.of, topics)}
-        self._written[event.request] = _Written(at, len(upstreams), session)
-        for upstream in upstreams.values():
-            upstream.queue.confirm(self._gateway.pending_acks.add_command(event.request))
+        for queue in self._begin_wait(event, topics, at, session):
+            queue.confirm(self._gateway.pending_acks.add_command(event.request))
+
+    def _await_save(self, event: ActRequested, topics: list[Topic], at: WallMs) -> None:
+        for queue in self._begin_wait(event, topics, at, None):
+            queue.confirm_saved(self._gateway.pending_acks.add_command(event.request))
+
+    def _begin_wait(
+        self, event: ActRequested, topics: list[Topic], at: WallMs, session: SessionKey | None
+    ) -> list[ShardQueue]:
+        """Let a command wait for one answer from each shard of these topics."""
+        queues = [*dict.fromkeys(self._gateway.upstreams.of(topic).queue for topic in topics)]
+        result = CommandResult(event.request, at)
+        self._written[event.request] = _Written(result, len(queues), session)
+        return queues
 
     def _refuse(self, event: ActRequested, code: ErrorCode, message: str) -> None:
         self._results.append(CommandResult(event.request, refusal=Err(code=code, message=message)))

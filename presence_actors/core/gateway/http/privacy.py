@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -85,7 +85,7 @@ _IN_THE_FUTURE: Final = Err(
 
 
 class Outcome(NamedTuple):
-    """What a command has queued for replicas, and its answer once they have acknowledged that."""
+    """What a command has queued for replicas, and its answer once they have saved that."""
 
     topics: list[Topic]
     at: WallMs | None = None
@@ -299,8 +299,9 @@ class _Round:
 class ForgetCommands:
     """Executes `Forget`: sends a marker to every shard, and collects the replicas' reports."""
 
-    def __init__(self, gateway: GatewayState) -> None:
+    def __init__(self, gateway: GatewayState, answer: Callable[[CommandResult], None]) -> None:
         self._gateway = gateway
+        self._answer = answer
         self._markers = gateway.subscriptions.markers
         #: The secret for namespaces without markers, once one was needed.
         self._secret = b""
@@ -338,6 +339,8 @@ class ForgetCommands:
             self._deadlines.renew(version, gateway.after(_REPORTS_MS))
             for upstream in gateway.upstreams.by_shard:
                 upstream.queue.write_durable(row)
+        elif not command.only_reports:  # Only what a command has queued is kept until it is saved.
+            gateway.upstreams.of(user_topic(namespace, command.user)).queue.write_durable(row)
         self._rounds[version].requests.append(request)
         return []
 
@@ -384,6 +387,5 @@ class ForgetCommands:
             for upstream in self._gateway.upstreams.by_shard:
                 awaited += ended.reports.get(upstream.shard, [f"shard {upstream.shard}"])
             awaited = sorted(dict.fromkeys(awaited))
-            self._gateway.effects.extend(
-                CommandResult(one, ended.at, awaited=awaited) for one in ended.requests
-            )
+            for request in ended.requests:
+                self._answer(CommandResult(request, ended.at, awaited=awaited))

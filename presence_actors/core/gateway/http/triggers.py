@@ -10,7 +10,7 @@ from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, TRIGGER_AFTER_MS_MAX
-from presence_actors.core.messages import TriggerAnswer, TriggerOrder
+from presence_actors.core.messages import TriggerOrder, Verdict
 from presence_actors.core.shared.triggers import home_of, trigger_key
 from presence_actors.core.vocabulary import Err, ErrorCode
 
@@ -39,12 +39,11 @@ class TriggerCommands:
             TriggerOrder(event.request, key, at, is_repeat, command.after_ms, command.cancels)
         )
 
-    def note_answers(self, upstream: Upstream, answers: Iterable[TriggerAnswer]) -> None:
+    def note_answers(self, upstream: Upstream, answers: Iterable[Verdict]) -> None:
         """Answer the commands that a replica has saved or refused."""
         for one in answers:
             if (order := upstream.queue.orders.pop(one.request, None)) is not None:
-                refusal = None if one.code is None else Err(code=one.code, message=one.message)
-                result = CommandResult(one.request, order.at, refusal, ended=one.ended)
+                result = CommandResult(one.request, order.at, one.refusal, ended=one.ended)
                 self._gateway.effects.append(result)
 
     def _refusal(self, command: WhenGone) -> Err | None:

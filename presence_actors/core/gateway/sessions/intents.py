@@ -1,6 +1,6 @@
 """Turns intents, the statuses that users choose for all their devices, into durable records.
 
-The client gets `ok` once a replica has stored the record, so the intent survives this gateway.
+The client gets `ok` once the record is saved (`core.replica.confirmations`).
 """
 
 from __future__ import annotations

@@ -17,6 +17,7 @@ from crdt import Key, Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
 from presence_actors.core.epochs import attachment_of, entry_epoch, is_given_up
 from presence_actors.core.gateway.upstream.health import ShardHealth
+from presence_actors.core.gateway.upstream.saves import AwaitedSaves
 from presence_actors.core.ids import (
     ConnectionId,
     NodeId,
@@ -218,6 +219,10 @@ class ShardQueue:
         self._is_hurried = False
         #: Requests that wait for the acknowledgement of all writes queued so far.
         self._requests: list[RequestId] = []
+        #: Requests that wait until the records so far are saved.
+        self.saves = AwaitedSaves()
+        #: `Changed.gives_verdicts` of the current replica. None until its first changes.
+        self._gives_verdicts: bool | None = None
         #: The unacknowledged bodies in order, each with the requests that wait for it.
         self._sent: deque[tuple[Attach | Operations, list[RequestId]]] = deque()
         #: Whether the current replica has acknowledged the last part of the announcement.
@@ -254,6 +259,17 @@ class ShardQueue:
         """Answer `request` once a replica has acknowledged all writes so far."""
         self._requests.append(request)
         self._queued[self._shard] = None
+
+    def confirm_saved(self, request: RequestId) -> None:
+        """Answer `request` once the shard's records so far are saved, or cannot be."""
+        self.saves.unasked.append(request)
+        self._queued[self._shard] = None
+
+    def note_attached(self, *, gives_verdicts: bool) -> None:
+        """Record the first changes of a replica, after which the rows that it lacks are queued."""
+        self._gives_verdicts = gives_verdicts
+        if self.saves.unasked:
+            self._queued[self._shard] = None
 
     def forward(self, which: int, rows: Iterable[Row]) -> None:
         """Queue stamped rows from another replica that the current replica lacks."""
@@ -309,7 +325,7 @@ class ShardQueue:
 
     @property
     def _has_writes(self) -> bool:
-        has_commands = self._durable or self._requests or self._unsent_orders
+        has_commands = self._durable or self._requests or self._unsent_orders or self.saves.unasked
         return bool(self._rows or has_commands or any(self._forwarded))
 
     def _take_part(self) -> Operations:
@@ -318,6 +334,7 @@ class ShardQueue:
         rows = self._take_rows()
         watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
         forwarded, forwarded_durable = self._forwarded
+        asks = self._take_question() if self.saves.unasked else None
         body = Operations(
             shard=self._shard,
             rows=rows,
@@ -332,12 +349,27 @@ class ShardQueue:
             wants_vectors=self._wants_vectors,
             whole=announcing and self._unannounced is None,
             triggers=self._unsent_orders,
+            asks=asks,
         )
         for topic in watch:
             del self._watch[topic]
         self._durable, self._unwatch, self._end_requests = {}, {}, {}
         self._wants_vectors, self._unsent_orders = False, []
         return body
+
+    def _take_question(self) -> RequestId | None:
+        """Return `Operations.asks`, once a new replica has all records that we know.
+
+        A command writes nothing if we see its rule in place, which only the last replica may have.
+        """
+        self.saves.keep(self._durable)
+        if self._gives_verdicts is None or len(self._forwarded[DURABLE]) > ROWS_PER_SEGMENT_MAX:
+            return None
+        question = self.saves.ask()
+        if self._gives_verdicts:
+            return question
+        self._requests += self.saves.take_answered(question)
+        return None
 
     def _take_rows(self) -> list[Row]:
         """Return the next rows: live changes, then unannounced entries, then tombstones."""
@@ -415,6 +447,7 @@ class ShardQueue:
                     self._durable.setdefault(row.key, row)
                 for row in body.end_requests:
                     self._end_requests.setdefault(row.key, row)
+        self._durable, self._gives_verdicts = self.saves.take_back() | self._durable, None
 
     def drop_forwarded(self) -> None:
         """Drop the rows that were queued because the previous replica lacked them."""

@@ -40,7 +40,7 @@ from presence_actors.core.messages import (
     Operations,
     Reach,
     Said,
-    TriggerAnswer,
+    Verdict,
 )
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.store import Interest
@@ -106,7 +106,9 @@ class AttachedGateway:
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
         self._erasures: dict[Key, ErasureReport] = {}
-        self._answers: list[TriggerAnswer] = []
+        #: The verdicts on orders for triggers, and on other records.
+        self._answers: list[Verdict] = []
+        self._verdicts: list[Verdict] = []
         #: Set by anything to send, even only the vectors. Cleared when all of it is sent.
         self.is_dirty = False
         #: Whether the last `Changed` had no room for all that was due.
@@ -189,20 +191,27 @@ class AttachedGateway:
         return taken
 
     def gather_reach(self, reach: Reach) -> None:
-        """Buffer a change in which origins and holders are reachable. Marks wait for no slot."""
+        """Buffer a change in which origins and holders are reachable."""
         self._reach = reach
-        self.is_dirty = True
-        if self.stream is not None:
-            self.stream.release()
+        self._hurry()
 
     def gather_erasure(self, report: ErasureReport) -> None:
         """Buffer the answer to a marker."""
         self._erasures[report.marker] = report
         self.is_dirty = True
 
-    def gather_answer(self, answer: TriggerAnswer) -> None:
-        """Buffer the answer to an order. An app server waits for it, so it waits for no slot."""
+    def gather_answer(self, answer: Verdict) -> None:
+        """Buffer the answer to an order."""
         self._answers.append(answer)
+        self._hurry()
+
+    def gather_verdict(self, verdict: Verdict) -> None:
+        """Buffer the answer to `Operations.asks`."""
+        self._verdicts.append(verdict)
+        self._hurry()
+
+    def _hurry(self) -> None:
+        """Send on the next tick. Neither marks nor callers wait for the slot of a pulse."""
         self.is_dirty = True
         if self.stream is not None:
             self.stream.release()
@@ -238,8 +247,9 @@ class AttachedGateway:
             erasures=[*self._erasures.values()],
             settled_before=self.settled_before,
             triggers=self._answers,
+            verdicts=self._verdicts,
         )
-        self._answers = []
+        self._answers, self._verdicts = [], []
         self._superseding, self._erasures, self.settled_before = {}, {}, WallMs(0)
         if not rest:
             self._loaded, self._full_resync = {}, {}
@@ -449,7 +459,7 @@ class AttachedGateways:
             return
         if attachment.is_new:
             attachment.is_new = False
-            changed = msgspec.structs.replace(changed, opens=attachment.number)
+            changed = msgspec.structs.replace(changed, opens=attachment.number, gives_verdicts=True)
         attachment.stream.queue(changed, is_part=attachment.is_dirty)
 
     def _look_up_resumed(self, attachment: AttachedGateway, context: Context) -> None:

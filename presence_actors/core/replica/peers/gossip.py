@@ -76,6 +76,10 @@ class Peer:
         #: The peer's newest stamp that came straight from its zone, and when.
         self.heard_stamp = Stamp(0)
         self.heard_at: Instant | None = None
+        #: Until when a local peer counts as in contact and able to save (`confirmations`).
+        self.saves_until = Instant(0)
+        #: The newest number that it was sent in `GossipDelta.asks`, and the newest it has returned.
+        self.asked = self.saved = 0
         presence, durable = (Transfer(knobs, number) for number in numbers)
         self.transfers = (presence, durable)
 
@@ -135,6 +139,8 @@ class Gossip:
         self.saved: VersionVector | None = None
         #: Set while the shard may have records that are in no file which this replica has seen.
         self.lacks_records = False
+        #: The number that local peers are to save up to, or 0 if no gateway waits.
+        self._asks = 0
         self.next_round = now.instant
         self._next_promise = self._next_rows = now.instant
         #: The silence timeout. It tolerates one late or lost idle round.
@@ -145,6 +151,10 @@ class Gossip:
 
     def __iter__(self) -> Iterator[tuple[NodeName, Peer]]:
         return iter(self._peers.items())
+
+    def local_peers(self) -> list[Peer]:
+        """Return the peers in our zone."""
+        return [peer for _, peer in self._local]
 
     def known(self) -> list[NodeId]:
         """Return the incarnations of the peers that have sent a message."""
@@ -175,6 +185,8 @@ class Gossip:
         self._local, self._remote = [], {}
         for name, peer in self._peers.items():
             peer.is_local = zone_of(name) == self._zone
+            if peer.last_message_at is None and not peer.saves_until:
+                peer.saves_until = Instant(now.instant + self._silence_ms)
             group = self._local if peer.is_local else self._remote.setdefault(zone_of(name), [])
             group.append((name, peer))
         # An overdue round stays overdue. Otherwise the replica would not notice its own stall.
@@ -183,6 +195,12 @@ class Gossip:
     def want_round(self, now: Now) -> None:
         """Schedule a round as soon as `gossip_interval_ms` allows."""
         self.next_round = min(self.next_round, max(now.instant, self._next_rows))
+
+    def ask_to_save(self, number: int, now: Now) -> None:
+        """Ask the local peers to sync all our records, at once and in each idle round. 0 stops."""
+        self._asks = number
+        if number and self._local:
+            self.next_round = min(self.next_round, now.instant)
 
     def want_idle_round(self, now: Now, *, within_ms: int = 0) -> None:
         """Bring the next idle round forward."""
@@ -214,9 +232,12 @@ class Gossip:
             peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
             peer.kept, peer.lacks_records, peer.is_standby = Stamp(0), True, False
             peer.hears, peer.wants = (), None
+            peer.asked = peer.saved = 0
             self.want_round(now)
-        if not peer.is_local and self._is_silent(peer, now):
-            self._note_return(zone_of(node), now)
+        if peer.is_silent(now.instant, self._silence_ms):
+            peer.saves_until = Instant(now.instant + self._silence_ms)  # It has yet to hear us.
+            if not peer.is_local:
+                self._note_return(zone_of(node), now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
         if isinstance(message, GossipPromise):
@@ -228,6 +249,10 @@ class Gossip:
             peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
+            if not message.can_save:
+                peer.saves_until = Instant(0)
+            elif peer.receives_from_us and not peer.is_slow:
+                peer.saves_until = Instant(now.instant + self._silence_ms)
         return peer
 
     def _note_return(self, zone: ZoneId, now: Now) -> None:
@@ -289,7 +314,7 @@ class Gossip:
         peer = self._peers.get(name_of(node))
         if peer is None or node != peer.node or message.receiver != self._node:
             return
-        peer.last_message_at = now.instant
+        peer.last_message_at, peer.saved = now.instant, max(peer.saved, message.saved)
         transfer = peer.transfers[message.map]
         # Rebuild a delta immediately if its base has an origin that the peer stopped trusting.
         continues = peer.note_seen(node, message.map, message.seen)
@@ -414,11 +439,17 @@ class Gossip:
             if peer.is_standby and self._is_standby(name, bridges, now):
                 continue
             for which, transfer in enumerate(peer.transfers):
-                if transfer.lags(self._store.maps[which]):
-                    step = self._next_range(peer, which, now, idle=False)
+                asks = peer.asked < self._asks and self._asks_of(peer, which)
+                if asks or transfer.lags(self._store.maps[which]):
+                    step = self._next_range(peer, which, now, idle=asks)
                     if step is not None:
                         messages.append((name, self._delta(name, which, step, now, ready=ready)))
         return messages
+
+    def _asks_of(self, peer: Peer, which: int) -> bool:
+        """Return whether a gateway waits for this peer to save this map."""
+        is_owed = which == DURABLE and peer.saved < self._asks
+        return is_owed and peer.is_local and not peer.transfers[which].is_outdated
 
     def promises(
         self,
@@ -430,6 +461,7 @@ class Gossip:
         awaited_s: dict[NodeId, int] | None = None,
         lapses: dict[NodeId, tuple[NodeId, ...]] | None = None,
         memory: tuple[Memory, int] | None = None,
+        can_save: bool = True,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
         """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
@@ -449,7 +481,7 @@ class Gossip:
             elif not (is_standby and peer.is_standby):
                 for which in self._maps_to_promise(peer, now):
                     step = self._next_range(peer, which, now, idle=True)
-                    if step is not None and step.number:
+                    if step is not None and (step.number or self._asks_of(peer, which)):
                         messages.append((name, self._delta(name, which, step, now, ready=ready)))
                     elif step is not None:
                         accepted = positions[which].accepted
@@ -471,6 +503,7 @@ class Gossip:
                 hears_late=peer.is_late,
                 lapses=lapses or {},
                 memory=memory,
+                can_save=can_save and peer.is_local and durable.refused is None,
             )
             if not peer.is_local:
                 promise = self._for_other_zone(promise, name, now)
@@ -481,7 +514,8 @@ class Gossip:
         """Return the maps with news. An unsynced peer needs both, to learn that it is level."""
         withheld = self._withheld(peer, DURABLE, now) if peer.hears else _NO_VECTOR
         is_settled = peer.transfers[DURABLE].is_settled(self._store.durable, withheld)
-        return (PRESENCE,) if is_settled and peer.ready else (PRESENCE, DURABLE)
+        has_news = not (is_settled and peer.ready) or self._asks_of(peer, DURABLE)
+        return (PRESENCE, DURABLE) if has_news else (PRESENCE,)
 
     def _for_other_zone(self, promise: GossipPromise, name: NodeName, now: Now) -> GossipPromise:
         """Return a promise as a peer in another zone gets it."""
@@ -521,6 +555,8 @@ class Gossip:
             self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
         peer = self._peers[name]
         transfer, rows = peer.transfers[which], step.rows
+        asks = self._asks if self._asks_of(peer, which) and not step.more else 0
+        peer.asked = max(peer.asked, asks)
         return GossipDelta(
             shard=self._shard,
             receiver=peer.node or NodeId(""),
@@ -537,6 +573,7 @@ class Gossip:
             packed=None if isinstance(rows, list) else rows,
             more=step.more,
             urgent=step.urgent,
+            asks=asks,
         )
 
 
@@ -630,6 +667,15 @@ class GossipReceiver:
         seen = self._gossip.seen_for(name_of(peer), which, context.now)
         ack = GossipAck(context.shard, peer, which, number, accepted, seen, lost)
         context.send(name_of(peer), ack)
+
+    def report_saved(self, node: NodeId, number: int) -> None:
+        """Answer `GossipDelta.asks`, unless the shard has left that peer meanwhile."""
+        for name, peer in self._gossip:
+            if peer.node == node:
+                context, merged = self._context, peer.transfers[DURABLE].accepted
+                seen = self._gossip.seen_for(name, DURABLE, context.now)
+                ack = GossipAck(context.shard, node, DURABLE, merged, True, seen, saved=number)  # noqa: FBT003
+                context.send(name, ack)
 
     def _report_refusal(self, transfer: Transfer, sender: NodeId) -> None:
         """Report only the first of a series of equal refusals, since the peer keeps retrying."""

@@ -2,12 +2,13 @@
 
 A file outlives its process, and only one incarnation at a time has it. Files of workers that the
 cluster does not have go to the first worker of their zone, and those named `WORKER.X` to that one.
+
+A write survives the death of its process at once, and a loss of power only once it is synced.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -39,6 +40,13 @@ class File:
     """The content of a record file."""
 
     shards: dict[ShardKey, _Shard] = field(default_factory=dict)
+    #: What a loss of power would leave. None if all is synced.
+    synced: File | None = None
+
+    def begin_change(self) -> File:
+        """Keep the synced content before `shards` changes, and return the file."""
+        self.synced = self.synced or self.copy()
+        return self
 
     def write(self, changes: list[ShardChanges]) -> None:
         """Apply changes."""
@@ -77,7 +85,12 @@ class File:
 
     def copy(self) -> File:
         """Return an independent copy."""
-        return deepcopy(self)
+        return File(
+            {
+                key: _Shard(one.records.copy(), one.vector, one.notes.copy(), one.contacts)
+                for key, one in self.shards.items()
+            }
+        )
 
 
 class Disks:
@@ -117,6 +130,11 @@ class Disks:
             self.files[name] = file
             self._users.pop(name, None)
 
+    def lose_power(self) -> None:
+        """Discard all that was not synced. The processes must have ended."""
+        for file in self.files.values():
+            file.shards, file.synced = (file.synced or file).shards, None
+
     def start(self, process: Process, *, is_listed: Callable[[NodeName], bool]) -> None:
         """Read the files for a new incarnation. `is_listed` tells the workers of its zone."""
         zone = zone_of(process.name)
@@ -139,19 +157,23 @@ class Disks:
     def carry_out(self, process: Process, effect: Save | Discard) -> None:
         """Perform an effect after a while, unless the process dies first."""
 
-        def finish() -> None:
+        def write() -> None:
             if not process.alive:
                 return
-            if isinstance(effect, Save):
-                self._save(process, effect)
+            if isinstance(effect, Discard):
+                self._discard(process, effect)
                 return
-            for key in effect.shards if self.is_saving(process) else ():
-                self.files[process.name].shards.pop(key, None)
-            for name in effect.files:
-                if (user := self._users.get(NodeName(name))) is None or not user.alive:
-                    self.files.pop(NodeName(name), None)
+            file = self._write(process, effect)
+            self._after(span_ms // 2, lambda: finish(effect, file))
 
-        self._after(self._random.randint(1, _WRITE_MS_MAX), finish)
+        def finish(save: Save, file: File | None) -> None:
+            if process.alive:
+                if file is not None and (save.syncs or save.purges):
+                    file.synced = None
+                self._post(process, SaveAnswered(is_saved=file is not None))
+
+        span_ms = self._random.randint(1, _WRITE_MS_MAX)
+        self._after(span_ms - span_ms // 2, write)
 
     def close(self, process: Process) -> None:
         """Delete the file of a worker that stops, if it is empty."""
@@ -166,11 +188,20 @@ class Disks:
         self._users[process.name] = process
         return self.files.setdefault(process.name, File()).read()
 
-    def _save(self, process: Process, save: Save) -> None:
+    def _write(self, process: Process, save: Save) -> File | None:
+        """Write a save and return the file, or None if that fails. A lost file is opened again."""
         if self.is_saving(process):
+            file = self.files[process.name].begin_change()
             for key in save.cleared:
-                self.files[process.name].shards.pop(key, None)
-            self.files[process.name].write(save.changes)
+                file.shards.pop(key, None)
+            file.write(save.changes)
         elif (own := self._open(process)) is not None:
             self._post(process, DiskRead(own))
-        self._post(process, SaveAnswered(is_saved=self.is_saving(process)))
+        return self.files[process.name] if self.is_saving(process) else None
+
+    def _discard(self, process: Process, discard: Discard) -> None:
+        for key in discard.shards if self.is_saving(process) else ():
+            self.files[process.name].begin_change().shards.pop(key, None)
+        for name in discard.files:
+            if (user := self._users.get(NodeName(name))) is None or not user.alive:
+                self.files.pop(NodeName(name), None)

@@ -20,8 +20,10 @@ from presence_actors.actors.control.fitness import Fitness
 from presence_actors.actors.control.reconciler import Removal
 from presence_actors.actors.directory import Machine
 from presence_actors.config import ClusterConfig
-from presence_actors.core.effects import Answer, CloseClient, Deliver, GatewayEffect
+from presence_actors.core.commands import Command
+from presence_actors.core.effects import Answer, CloseClient, CommandResult, Deliver, GatewayEffect
 from presence_actors.core.events import (
+    ActRequested,
     ClientDisconnected,
     ClientSent,
     ClientTurnedAway,
@@ -32,6 +34,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import (
     ConnectionId,
+    Namespace,
     NodeId,
     NodeName,
     RequestId,
@@ -281,6 +284,7 @@ class Machines(World):
         #: {connection without a native client: the receiver of its frames, and of None at its end}.
         self.taps: dict[ConnectionId, Callable[[ServerMessage | None], None]] = {}
         self._queries: dict[RequestId, Callable[[Answer], None]] = {}
+        self._commands: dict[RequestId, Callable[[CommandResult], None]] = {}
         #: Called after processes have ended, stalled or woken.
         self.on_change: Callable[[], None] = lambda: None
         #: Called as Ray ends the processes of a machine that joins again.
@@ -327,6 +331,14 @@ class Machines(World):
         request = RequestId(next(self._requests))
         self._queries[request] = receiver
         return request
+
+    def tap_command(
+        self, gateway: Process, command: Command, receiver: Callable[[CommandResult], None]
+    ) -> None:
+        """Submit a command to an incarnation. Its result goes to `receiver`."""
+        request = RequestId(next(self._requests))
+        self._commands[request] = receiver
+        self.submit(gateway, ActRequested(request, Namespace("default"), command))
 
     # Faults.
 
@@ -423,11 +435,12 @@ class Machines(World):
         self.after(span_ms, partial(self._ray.crashed.remove, actor))
 
     def power_off(self, machine: NodeName, *, is_silent: bool = True) -> None:
-        """Stop a machine, by default without closing its connections."""
+        """Stop a machine, and discard what it has not synced. By default, no connection closes."""
         self.off.append(machine)
         for process in self._on(machine) if is_silent else ():
             process.clients.clear()
         self._end(self._on(machine))
+        self.disk_on[machine].lose_power()
 
     def power_on(self, machine: NodeName, fate: Fate = Fate.RETURNS) -> None:
         """Start a machine again, unless it has another fate that its zone can bear."""
@@ -584,5 +597,8 @@ class Machines(World):
             self.after(1, partial(self.taps.pop(effect.connection), None))
         elif isinstance(effect, Answer):
             self._queries.pop(effect.request)(effect)
+            return
+        elif isinstance(effect, CommandResult) and effect.request in self._commands:
+            self._commands.pop(effect.request)(effect)
             return
         super()._carry_out(process, effect)

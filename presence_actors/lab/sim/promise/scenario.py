@@ -43,6 +43,7 @@ from presence_actors.lab.sim.promise.workload import (
     Watcher,
     with_absent,
 )
+from presence_actors.lab.sim.promise.writes import Writes
 from presence_actors.lab.sim.scenario import Scenario
 from presence_actors.lab.sim.verdict import Violation
 
@@ -106,6 +107,7 @@ class Promise(Scenario):
         self._troubles = Troubles(world, plan, self.record)
         world.on_rejoin = lambda machine: self._troubles.strike(machine, 0)
         Backend(world, plan.people, self.record)
+        self._writes = Writes(world, plan, self.record)
 
     def steps(self) -> Iterator[int]:
         """Play the faults and up to two more minutes."""
@@ -126,9 +128,12 @@ class Promise(Scenario):
                 record.lost_files += [begin] * world.may_lack_a_file(begin)
         for person in self._people:
             person.rest()
+        self._writes.rest()
         rested_ms = world.elapsed_ms
         for settled_ms in (_SOON_MS, SETTLED_MS):
-            yield rested_ms + settled_ms + FRESH_MS - world.elapsed_ms
+            yield rested_ms + settled_ms - world.elapsed_ms
+            self._writes.read_all()
+            yield FRESH_MS
             record.end, self._judge = world.elapsed_ms, Judge(record, settled_ms=settled_ms)
             self._breaches = self._late + self._judge.breaches()
             if not self._breaches:
@@ -309,8 +314,12 @@ class Promise(Scenario):
         if line.loses_disk and not line.is_removed and world.is_spread(zone_of(machine), FRESH_MS):
             fate = Fate.GONE
         world.power_off(machine)
-        world.after(span_ms, partial(world.power_on, machine, fate))
+        world.after(span_ms, partial(self._power_on, machine, fate, world.elapsed_ms))
         self._troubles.strike(machine, span_ms)
+
+    def _power_on(self, machine: NodeName, fate: Fate, off_ms: int) -> None:
+        self._machines.power_on(machine, fate)
+        self.record.lost_disks += [(off_ms, zone_of(machine))] * (machine in self._machines.fates)
 
     def _drain(self, line: Line, machines: list[NodeName]) -> None:
         """Demand that the machines are empty at their deadline, unless an outage is near."""
