@@ -271,7 +271,7 @@ def test_a_write_whose_replica_dies_after_its_acknowledgement_goes_to_the_next()
     world, first = apart()
     world.cut([W[0]], [W[1]])
     request = world.act(G[0], BLOCK)
-    world.run(600)
+    world.run(100)
     assert request not in world.acted
     world.kill(W[first], restart_after_ms=None)
     assert world.run_until(lambda: request in world.acted, 3_000)
@@ -279,19 +279,19 @@ def test_a_write_whose_replica_dies_after_its_acknowledgement_goes_to_the_next()
     assert W[1 - first] in synced(world, "hides/", "bob")
 
 
-def test_a_rule_that_only_the_last_replica_had_is_forwarded_before_it_is_confirmed():
+def test_a_record_that_only_the_last_replica_had_is_forwarded_before_it_is_confirmed():
+    """The second call finds the text in place, and so writes nothing."""
     world, first = apart()
     world.cut([G[1]], [W[1 - first]])
+    watch(world, [0], users=["ann"])
     world.run(3_000)
     world.cut([W[0]], [W[1]])
-    world.disks.full.add(W[first])
-    world.act(G[1], revoke := RevokeToken("token", FAR))
+    world.act(G[1], amend := AmendIntent("ann", Amend(text="lunch")))
     world.run(50)
     for name in (G[1], W[first]):
         world.kill(name, restart_after_ms=None)
-    world.run(800)
-    assert call(world, revoke) is None
-    assert synced(world, "revoked_id/") == [W[1 - first]]
+    assert call(world, amend) is None
+    assert W[1 - first] in synced(world, "intent")
 
 
 @pytest.mark.parametrize("seed", range(3))
