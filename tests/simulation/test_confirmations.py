@@ -211,6 +211,17 @@ def test_a_replica_is_awaited_again_as_soon_as_it_is_heard():
     assert synced(world, "intent") == W[:2]
 
 
+def test_a_replica_that_has_lost_its_file_saves_as_soon_as_it_has_synced():
+    world = started()
+    assert call(world, HIDE) is None
+    world.kill(W[1], restart_after_ms=None)
+    del world.disks.files[W[1]]
+    world.start(W[1])
+    assert world.run_until(lambda: getattr(world.worker(1).replica(0), "is_ready", False), 5_000)
+    world.run(50)
+    assert synced(world, "intent") == W[:2]
+
+
 def test_a_replica_that_wakes_from_a_stall_does_not_take_its_peer_for_silent():
     world = started()
     request = world.act(G[0], HIDE)

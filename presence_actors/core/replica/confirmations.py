@@ -75,9 +75,14 @@ class Confirmations:
     def hold(self, verdict: Verdict, send: Callable[[Verdict], None]) -> None:
         """Send a verdict once all records so far are saved, or an error if they cannot be."""
         now = self._context.now
-        self._number = self.asked[self._context.node] = self._number + 1
+        self._number += 1
+        self.save_at_once()
         self._owed.append(_Owed(self._number, Instant(now.instant + _WAIT_MS_MAX), verdict, send))
         self._gossip.ask_to_save(self._number, now)
+
+    def save_at_once(self) -> None:
+        """Have our file synced with all records so far, as soon as it is free."""
+        self.asked[self._context.node] = self._number
 
     def begin_save(self) -> None:
         """Record that a save has begun which has all records, and will be synced."""

@@ -311,6 +311,7 @@ class ReplicaMachine:
         self.note_records_complete()
         self.progress.note_synced(is_alone=is_alone)
         self._writer.write_urgent(self._records.take_early_intents())
+        self.confirmations.save_at_once()  # Until then, the shard may be in only one file.
         if self._records.webhooks is not None:
             self._records.webhooks.note_all()
         self._gossip.want_round(self._context.now)
