@@ -121,11 +121,11 @@ class _Draw:
     def blackout(self) -> None:
         """Of three or more machines, one may never return."""
         self._shape(*self.pick(_SMALL_SHAPES))
-        head, *others = self._zone_of(self._random.choice(self._sites))
+        zone = self._zone_of(self._random.choice(self._sites))
         is_removed = self.plan.workers >= MACHINES_MIN and self._one_in(2)
-        for site in (head, *others):
+        for site in zone:
             span_ms = self._random.randrange(1_000, 10_000)
-            ending = " then remove" * (is_removed and site == others[-1])
+            ending = " then remove" * (is_removed and site == zone[-1])
             self._add(
                 self._first_ms, span_ms, f"power-off {site}", f" for {seconds(span_ms)}{ending}"
             )
