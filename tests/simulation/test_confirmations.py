@@ -102,6 +102,7 @@ def alter(monkeypatch, world, change) -> None:
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize(("kind", "command"), WRITES)
 def test_each_write_is_synced_by_up_to_two_replicas_before_its_answer(kind, command, nodes):
+    """Guarantee G11."""
     world = started(nodes)
     assert call(world, command) is None
     assert synced(world, kind) == W[:nodes]
