@@ -448,8 +448,16 @@ class IdentityProvider(msgspec.Struct, frozen=True, kw_only=True):
     #: The claims that have scopes, and what stands there for the `presence:` of a scope.
     scope_claims: list[str] = msgspec.field(default_factory=lambda: ["scope"])
     scope_prefix: str = "presence:"
-    #: Whether a token must state that its user's email address is verified.
+    #: Whether a token must state that its user's email address, or the phone number that names her,
+    #: is verified.
     verified_email: bool = False
+    #: Whether a `user_claim` of `email` or `phone_number` counts without such a statement.
+    allow_unverified: bool = False
+
+    @property
+    def needs_proof(self) -> bool:
+        """Whether anyone could enter the text that names a user, so that it must be verified."""
+        return self.user_claim in ("email", "phone_number") and not self.allow_unverified
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -501,10 +509,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: The link addresses (`HOST:PORT`) of other zones to join. Any one worker of a zone is enough.
     join: list[str] = []
     #: The absolute path, on each machine, of the folder with the zone's `tls.crt`, `tls.key` and
-    #: `ca.crt`. If set, links with other zones need mutual TLS.
+    #: `ca.crt`. If set, TLS proves each link's zone by these, and not only the cluster secret.
     link_tls: str = ""
-    #: Whether links within the zone need it too.
+    #: Whether links within the zone use them also on loopback, or on a trusted network.
     link_tls_inside: bool = False
+    #: Whether, beyond loopback, Ray may have no token, and links no TLS.
+    trusted_network: bool = False
     #: Whether HTTP reads require an app server's token with the read scope.
     reads_need_scope: bool = False
     #: Whether to run without a key for tokens, on loopback. Anyone can then be any user.

@@ -271,12 +271,18 @@ class Cluster:
             self._end()
             raise
 
+    def _relies_on_exposed_ray(self, settings: Settings) -> bool:
+        is_exempt = settings.config.trusted_network or self._state.local_ray is not None
+        return not is_exempt and machine_tasks.is_ray_exposed()
+
     def _require_no_supervisor(self) -> None:
         """Refuse to start if the Ray already hosts this zone, started from another machine."""
         if self._has_supervisor():
             raise preconditions.already_running(self.config.zone)
 
     def _create(self, settings: Settings, progress: Progress) -> None:
+        if self._relies_on_exposed_ray(settings):
+            raise UsageError(change_rules.EXPOSED_RAY)
         machine_tasks.require_machines(self.config)
         settings = replace(settings, release=this_release())
         if self._state.local_ray is None:
@@ -534,6 +540,8 @@ class Cluster:
         as it is. With `refuse_old_tokens`, a new key may disconnect the clients of the old one.
         """
         running = self.settings_to_restart()
+        if config is not None and not refuse_old_tokens:
+            change_rules.require_meant_to_close(running, config)
         wanted = _with_arguments(
             replace(running, config=config or running.config),
             allowed_origins,
@@ -707,8 +715,10 @@ class Cluster:
             wanted.generation
         }
         if restarts:
+            inspections, is_exposed = self.inspect().values(), self._relies_on_exposed_ray(wanted)
+            change_rules.require_choices(running, wanted, inspections, is_ray_exposed=is_exposed)
             preconditions.require_valid(wanted, self._folder)
-            change_rules.require_no_split(running, wanted, self.inspect().values(), directory)
+            change_rules.require_no_split(running, wanted, inspections, directory)
         if restarts and not refuse_old_tokens:
             change_rules.require_same_tokens(in_use, wanted)
         if restarts or bool(config.nodes) != bool(running.config.nodes):

@@ -1,4 +1,4 @@
-"""Issues the certificates of zones from a CA of its own, for `presence cert`. Keys are P-256."""
+"""Makes certificates: those of zones for `presence cert`, and self-signed ones. Keys are P-256."""
 
 import datetime as dt
 from typing import Final, NamedTuple, Self
@@ -77,6 +77,13 @@ def issue(authority: KeyPair, zone: str, now: dt.datetime, life: dt.timedelta) -
         .add_extension(signer, critical=False)
     )
     return KeyPair(builder.sign(authority.key, hashes.SHA256()), key)
+
+
+def self_signed(now: dt.datetime) -> KeyPair:
+    """Return a new key and a certificate that vouches for nothing."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), _name("presence")
+    builder = _builder(name, key, now, now + _AUTHORITY_LIFE, is_authority=False).issuer_name(name)
+    return KeyPair(builder.sign(key, hashes.SHA256()), key)
 
 
 def _name(common_name: str) -> x509.Name:

@@ -1,11 +1,15 @@
 """Loads a zone's certificate, key and CA bundle from a folder, and again when they change.
 
 Files are used only if they pass a TLS handshake with themselves. That checks all that a peer would:
-the dates, the chain, the use at both ends of a link, and the zone's name.
+the dates, the chain, the use at both ends of a link, and the zone's name. A zone without such
+files encrypts with `self_signed_contexts`.
 """
 
 import contextlib
+import datetime as dt
+import functools
 import logging
+import os
 import ssl
 import tempfile
 from collections.abc import Iterator
@@ -17,6 +21,7 @@ import msgspec
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, RemoteProtocolError
+from presence_actors.links.authority import self_signed
 from presence_actors.links.tls import ZONE_SUFFIX, Certificate, TlsContexts, TlsSession
 from presence_actors.runtime.operator_files import exposure, plain_pem
 
@@ -82,6 +87,31 @@ def load_credentials(folder: Path, zone: ZoneId) -> Credentials:
             f"(its zones: {named})",
         )
     return Credentials(contexts, certificate)
+
+
+@functools.cache
+def self_signed_contexts() -> TlsContexts:
+    """Return this process's contexts for links without a CA. Their key is never in a file."""
+    pair = self_signed(dt.datetime.now(dt.UTC))
+    dialer, listener = map(ssl.SSLContext, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
+    dialer.minimum_version = listener.minimum_version = ssl.TLSVersion.TLSv1_3
+    # The proofs of the link's handshake verify the certificate (`TlsSession.binding`).
+    dialer.check_hostname, dialer.verify_mode = False, ssl.CERT_NONE
+    listener.num_tickets = 0
+    with _piped(pair.certificate_pem) as certificate, _piped(pair.key_pem) as key:
+        listener.load_cert_chain(certificate, key)
+    own = ssl.PEM_cert_to_DER_cert(pair.certificate_pem.decode())
+    return TlsContexts(dialer, listener, frozenset(), self_signed=own)
+
+
+@contextlib.contextmanager
+def _piped(content: bytes) -> Iterator[str]:
+    """Yield a path from which a short content can be read once. `ssl` takes only paths."""
+    reading, writing = os.pipe()
+    with open(reading, "rb"):  # noqa: PTH123  # a descriptor
+        with open(writing, "wb") as pipe:  # noqa: PTH123
+            pipe.write(content)
+        yield f"/dev/fd/{reading}"
 
 
 class CertificateFolder:

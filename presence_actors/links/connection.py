@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol, assert_never, cast
 
 import msgspec
@@ -10,6 +10,7 @@ import msgspec
 from presence_actors.core.instants import Instant
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.links.faults import FaultGate, LinkFaults
+from presence_actors.links.handshake import Channel
 from presence_actors.links.link import (
     DATA,
     FrameArrived,
@@ -23,9 +24,9 @@ from presence_actors.links.link import (
     WriteBytes,
 )
 from presence_actors.links.patience import Patience
-from presence_actors.links.tls import TlsSession
+from presence_actors.links.tls import TLS_HANDSHAKE, TlsContexts, TlsSession
 from presence_actors.runtime.clock import Clock
-from presence_actors.runtime.tcp import limit_unacknowledged
+from presence_actors.runtime.tcp import is_loopback, limit_unacknowledged
 from presence_actors.runtime.timers import Alarm
 
 #: The time allowed after closing to flush unsent bytes, such as a refusal.
@@ -54,7 +55,8 @@ class ConnectionOwner(Protocol):
 class LinkConnection(asyncio.Protocol):
     """Passes bytes between a socket and a machine, and batches small frames into one write.
 
-    With `tls`, the machine starts after the TLS handshake, or when a peer dials in without TLS.
+    A dialer uses TLS if `encrypts` is set, or if the peer is beyond loopback and the network is not
+    trusted. A listener follows the dialer's first byte. The machine starts after any TLS handshake.
     """
 
     def __init__(  # noqa: PLR0913  # the parts of a connection
@@ -68,15 +70,21 @@ class LinkConnection(asyncio.Protocol):
         dialled: str | None,
         incoming: bool,
         faults: LinkFaults | None,
-        tls: TlsSession | None = None,
+        contexts: Callable[[], TlsContexts],
+        encrypts: bool,
+        trusts_network: bool,
     ) -> None:
         self._machine = machine
         #: None on a plain connection.
-        self.tls = tls
+        self.tls: TlsSession | None = None
+        self._contexts, self._encrypts, self._trusts_network = contexts, encrypts, trusts_network
+        #: Whether the connection crosses a network that is not trusted.
+        self._is_exposed = False
+        self._awaits_first_byte = incoming
         self._owner = owner
         self._clock = clock
         self._limits, self._patience = limits, patience
-        #: When the TLS handshake times out.
+        #: When the TLS handshake, or a listener's wait for the first byte, times out.
         self._tls_due = Instant(0)
         self._alarm = Alarm(clock, self._on_due)
         self._transport: asyncio.Transport | None = None
@@ -170,9 +178,13 @@ class LinkConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self.remote_address = _address(transport.get_extra_info("peername"))
         _tune(transport.get_extra_info("socket"), self._limits)
+        is_local = is_loopback(self.remote_address.rpartition(":")[0])
+        self._is_exposed = not (is_local or self._trusts_network)
+        if not self.incoming and (self._encrypts or self._is_exposed):
+            self.tls = TlsSession(self._contexts(), is_listener=False)
         self._owner.connected(self)
         now = self._clock.now().instant
-        if self.tls is None:
+        if self.tls is None and not self.incoming:
             self._carry_out(self._machine.start(now))
         else:
             self._tls_due = Instant(now + self._limits.handshake_ms + self._patience.extra_ms(now))
@@ -181,6 +193,8 @@ class LinkConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to the machine, through TLS and the fault gate if there are any."""
+        if self._awaits_first_byte:
+            self._follow_dialer(data[0])
         if self.tls is not None and not (data := self._decrypt(self.tls, data)):
             return
         if self._gate is None:
@@ -207,23 +221,27 @@ class LinkConnection(asyncio.Protocol):
 
     # Internals.
 
+    def _follow_dialer(self, first_byte: int) -> None:
+        self._awaits_first_byte = False
+        if first_byte == TLS_HANDSHAKE:
+            self.tls = TlsSession(self._contexts(), is_listener=True)
+        else:
+            channel = Channel(is_exposed=self._is_exposed)
+            self._carry_out(self._machine.start(self._clock.now().instant, channel))
+
     def _decrypt(self, tls: TlsSession, data: bytes) -> bytes:
         if self.closed is not None:
             return b""
-        now = self._clock.now().instant
-        if self.incoming and tls.is_plain(data):
-            self.tls = None
-            self._carry_out(self._machine.start(now))
-            return data
-        was_established = tls.peer is not None
+        was_established = tls.is_established
         try:
             plaintext = tls.decrypt(data)
         except RemoteProtocolError as error:
             self.close(error.code, str(error))
             return b""
         if not was_established:
-            if tls.peer is not None:
-                self._carry_out(self._machine.start(now, tls.peer.zones))
+            if tls.is_established:
+                channel = Channel(None if tls.peer is None else tls.peer.zones, tls.binding)
+                self._carry_out(self._machine.start(self._clock.now().instant, channel))
             self._flush()
         return plaintext
 
@@ -282,6 +300,8 @@ class LinkConnection(asyncio.Protocol):
         if self.tls is not None:
             self.tls.encrypt(pending)
             pending = [encrypted] if (encrypted := self.tls.take_output()) else []
+        elif self._awaits_first_byte and (self._encrypts or self._is_exposed):
+            pending = []  # The dialer would take a plain refusal for a listener without TLS.
         if pending and self._transport is not None and not self._transport.is_closing():
             self.writes += 1
             self._transport.writelines(pending)
@@ -347,6 +367,8 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str | None
     #: Whether the open link uses TLS.
     encrypted: bool = False
+    #: Whether both of its ends could.
+    can_encrypt: bool = False
     #: The version of the peer frames on the open link.
     version: int | None = None
     #: The fingerprints of the cluster's keys that both ends of the open link have.

@@ -4,7 +4,8 @@ Each side sends a *hello* immediately and answers the peer's hello with a *proof
 keyed with the cluster's secret, over both hellos and the prover's side. Fresh nonces prevent
 replay, and the side prevents reflection. The proof covers names, incarnations, roles, versions
 and shard counts, so none can be altered in transit. It authenticates only the start of a
-connection, not each frame: that needs TLS (`links.tls`).
+connection, not each frame: that needs TLS (`links.tls`), which a link beyond loopback must have
+unless the network is trusted.
 
 During a change of the secret a process has two keys, and its proof is one HMAC for each. A link
 opens if the two sides have a key in common.
@@ -20,7 +21,7 @@ because every release must be able to read the hello of every other.
 import hashlib
 import hmac
 from enum import Enum
-from typing import Annotated, Final, Literal, TypeVar, cast
+from typing import Annotated, Final, Literal, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -40,6 +41,12 @@ PROTOCOL: Final = VERSION
 NONCE_SIZE: Final = 32
 _PROOF_SIZE: Final = hashlib.sha256().digest_size
 SHARDS_MAX: Final = 4096
+
+#: The code of the refusal that asks a dialer to come back with TLS.
+PLAIN: Final = "plain"
+PLAIN_REMEDY: Final = (
+    "upgrade it, or pass --trusted-network; see CHANGELOG.md#protect-ray-and-the-links"
+)
 
 Role = Literal["worker", "gateway"]
 ROLES: Final = ("worker", "gateway")
@@ -63,6 +70,17 @@ class Side(Enum):
         return Side.LISTENER if self is Side.DIALER else Side.DIALER
 
 
+class Channel(NamedTuple):
+    """What the connection under a link guarantees. By default it is plain, and may be."""
+
+    #: With TLS and a CA: the zones in the peer's certificate.
+    certified: frozenset[ZoneId] | None = None
+    #: With TLS and no CA: what the proofs must cover (`TlsSession.binding`).
+    binding: bytes = b""
+    #: Whether it is plain although it crosses a network that is not trusted.
+    is_exposed: bool = False
+
+
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
     """The first frame from each side, with the sender's claimed identity."""
 
@@ -79,6 +97,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     proofs_max: Annotated[int, msgspec.Meta(ge=1)] = 1
     #: The gateway in a worker's process, if the link can carry its frames too.
     partner: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)] | None = None
+    #: Whether the sender uses TLS when a peer asks for it, which release 0.5.0 does not.
+    can_encrypt: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
@@ -171,14 +191,15 @@ class LinkIdentity:
             shards=self.shards,
             proofs_max=KEYS_MAX,
             partner=self.partner,
+            can_encrypt=True,
         )
 
-    def proof(self, prover: Side, *, dialer: Hello, listener: Hello) -> bytes:
+    def proof(self, prover: Side, *, dialer: Hello, listener: Hello, binding: bytes = b"") -> bytes:
         """Return the proof for two hellos."""
-        return b"".join(self._hmacs(prover, dialer, listener).values())
+        return b"".join(self._hmacs(prover, dialer, listener, binding).values())
 
     def check_proof(
-        self, proof: bytes, prover: Side, *, dialer: Hello, listener: Hello
+        self, proof: bytes, prover: Side, *, dialer: Hello, listener: Hello, binding: bytes = b""
     ) -> tuple[str, ...]:
         """Return the fingerprints of the cluster's keys that the peer has proved.
 
@@ -190,7 +211,7 @@ class LinkIdentity:
         theirs = [proof[at : at + _PROOF_SIZE] for at in range(0, len(proof), _PROOF_SIZE)]
         proved = [
             key
-            for key, expected in self._hmacs(prover, dialer, listener).items()
+            for key, expected in self._hmacs(prover, dialer, listener, binding).items()
             if any(hmac.compare_digest(one, expected) for one in theirs[:KEYS_MAX])
         ]
         if not proved:
@@ -202,7 +223,9 @@ class LinkIdentity:
             )
         return tuple(fingerprint_of(key) for key in proved if key in self.keys)
 
-    def _hmacs(self, prover: Side, dialer: Hello, listener: Hello) -> dict[bytes, bytes]:
+    def _hmacs(
+        self, prover: Side, dialer: Hello, listener: Hello, binding: bytes
+    ) -> dict[bytes, bytes]:
         """Return {key: its HMAC over both hellos}, newest key first."""
         parts = [b"presence link proof 1", prover.value]
         for hello in (dialer, listener):
@@ -213,6 +236,7 @@ class LinkIdentity:
                 hello.nonce,
                 f"{hello.shards} {hello.protocol_min} {hello.protocol}".encode(),
             ]
+        parts += [binding] if binding else []
         # Length prefixes make the encoding unambiguous.
         transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
         is_inside = zone_of(dialer.node) == zone_of(listener.node)
@@ -220,28 +244,31 @@ class LinkIdentity:
         return {key: hmac.digest(key, transcript, hashlib.sha256) for key in keys}
 
     def needs_tls(self, peer: str | None) -> bool:
-        """Return whether a link with this node needs TLS. None is a seed, in another zone."""
+        """Return whether a link with this node needs TLS with a CA. None is a seed."""
         is_inside = peer is not None and zone_of(peer) == zone_of(self.node)
         return self.zone_secret is not None and (self.tls_inside or not is_inside)
 
-    def check_channel(self, hello: Hello, certified: frozenset[ZoneId] | None) -> None:
+    def check_channel(self, hello: Hello, channel: Channel) -> None:
         """Check that the connection is fit for the node that the peer claims to be.
-
-        Args:
-            hello: The peer's hello.
-            certified: The zones in the peer's certificate; None on a plain connection.
 
         Raises:
             RemoteProtocolError: TLS is missing, the certificate is for another zone, or the link
                 would connect a gateway with another zone.
         """
-        zone = zone_of(hello.node)
+        zone, certified = zone_of(hello.node), channel.certified
         if certified is None and self.needs_tls(hello.node):
             raise RemoteProtocolError(
                 peer=hello.node,
                 code="tls",
                 reason=f"does not use TLS, which zone {zone_of(self.node)} requires",
                 remedy="start all zones with --link-tls",
+            )
+        if channel.is_exposed:
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code=PLAIN,
+                reason=f"does not use TLS, which {name_of(self.node)} requires beyond loopback",
+                remedy=PLAIN_REMEDY,
             )
         if certified is not None and zone not in certified:
             raise RemoteProtocolError(

@@ -8,6 +8,9 @@ The two seats of a node have a hub each. A gateway and a worker without a link o
 *shared* link between the workers of their nodes, if both of these have named their gateway in the
 handshake. The frames of both seats in one tick then take one write.
 
+A link beyond loopback uses TLS. A hub that trusts the network dials without, but uses TLS if its
+peer insists, so that processes of both kinds link while a rolling restart changes that option.
+
 New certificates apply to new links. An open link is closed, and so dialled again, only when the
 peer's certificate expires or a CA is removed from the bundle.
 """
@@ -17,14 +20,20 @@ import logging
 import random
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.links.certificates import CertificateFolder, CertificateInfo, LinkTls
+from presence_actors.links.certificates import (
+    CertificateFolder,
+    CertificateInfo,
+    LinkTls,
+    self_signed_contexts,
+)
 from presence_actors.links.connection import LinkConnection, LinkInfo, SeedInfo
 from presence_actors.links.faults import LinkFaults
-from presence_actors.links.handshake import NONCE_SIZE, LinkIdentity, Side
+from presence_actors.links.handshake import NONCE_SIZE, PLAIN, LinkIdentity, Side
 from presence_actors.links.link import (
     DATA,
     FROM_PARTNER,
@@ -35,7 +44,7 @@ from presence_actors.links.link import (
     LinkPeer,
 )
 from presence_actors.links.patience import Patience
-from presence_actors.links.tls import TlsSession
+from presence_actors.links.tls import TlsContexts
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.peer import VERSIONS
@@ -53,7 +62,7 @@ class Dialer:
     Args:
         name: The expected node name; None for a seed.
         address: Host and port.
-        make_connection: Creates the connection for an attempt.
+        make_connection: Creates the connection for an attempt; with `encrypts`, one with TLS.
         unlinked: Returns once no link with the given name is open, in either direction.
         report: Called with the code and reason of a failed attempt.
         limits: Connect timeout and retry intervals.
@@ -66,7 +75,7 @@ class Dialer:
         name: str | None,
         address: tuple[str, int],
         *,
-        make_connection: Callable[[], LinkConnection],
+        make_connection: Callable[..., LinkConnection],
         unlinked: Callable[[str], Awaitable[None]],
         report: Callable[[str, str], None],
         limits: LinkLimits,
@@ -121,7 +130,9 @@ class Dialer:
                 # new link would replace the other.
                 await self._pause()
                 await self._unlinked(str(self.name))
-            await self._attempt()
+            await self._attempt(encrypts=False)
+            if self._closed is not None and self._closed.code == PLAIN:
+                await self._attempt(encrypts=True)
             if not self._was_reached():
                 await self._pause()
 
@@ -133,14 +144,14 @@ class Dialer:
         pause_ms = self._pause_ms() * self._rng.uniform(1 - _JITTER, 1 + _JITTER)
         await asyncio.sleep(pause_ms / 1000)
 
-    async def _attempt(self) -> None:
+    async def _attempt(self, *, encrypts: bool) -> None:
         self._closed = None
         if self._faults is not None and self._faults.blocks_connecting(self.name):
             self._faults.hits += 1
             await asyncio.sleep(self._limits.connect_ms / 1000)
             self._fail("unreachable", self._timed_out())
             return
-        connection = self._make_connection()
+        connection = self._make_connection(encrypts=encrypts)
         self._connection = connection
         host, port = self.address
         try:
@@ -168,7 +179,7 @@ class Dialer:
             lasting = closed is not None and closed.by_peer and closed.code == "superseded"
             self.failure = (closed.code, closed.reason) if closed is not None and lasting else None
             self.name = connection.peer.name
-        elif closed is not None:
+        elif closed is not None and closed.code != PLAIN:
             self._fail(closed.code, closed.reason)
 
     def _fail(self, code: str, reason: str) -> None:
@@ -235,7 +246,8 @@ class LinkHub:
         port: The port to listen on; 0 picks a free port.
         on_frame: Called with (node, payload) for each frame. It must not raise or block.
         on_link: Called with (node, is_open, reason) when a link opens or closes.
-        tls: The zone's use of TLS; None for plain links only.
+        tls: The zone's use of certificates from a CA; None if it has none.
+        trusts_network: Whether links beyond loopback may be plain.
         limits: Timeouts and size limits.
         faults: Faults to inject; only with a loopback `host`.
         rng: Randomness for the reconnect jitter.
@@ -259,6 +271,7 @@ class LinkHub:
         on_frame: Callable[[NodeId, bytes], None],
         on_link: Callable[[NodeId, bool, str], None] | None = None,
         tls: LinkTls | None = None,
+        trusts_network: bool = False,
         limits: LinkLimits | None = None,
         faults: LinkFaults | None = None,
         rng: random.Random | None = None,
@@ -279,6 +292,7 @@ class LinkHub:
             tls_inside=tls is not None and tls.inside,
             versions=versions,
         )
+        self._trusts_network = trusts_network
         self._tls_folder = None if tls is None else tls.folder
         self._certificates: CertificateFolder | None = None
         self._reloading: asyncio.Task[None] | None = None
@@ -573,7 +587,9 @@ class LinkHub:
             None if closed is None or name in self._shared else (closed.code, closed.reason)
         )
 
-    def _make_connection(self, dialled: str | None, side: Side) -> LinkConnection:
+    def _make_connection(
+        self, dialled: str | None, side: Side, *, encrypts: bool = False
+    ) -> LinkConnection:
         machine = LinkMachine(
             identity=self._identity,
             side=side,
@@ -581,9 +597,6 @@ class LinkHub:
             nonce=secrets.token_bytes(NONCE_SIZE),
             limits=self._limits,
         )
-        incoming, tls = side is Side.LISTENER, None
-        if self._certificates is not None and (incoming or self._identity.needs_tls(dialled)):
-            tls = TlsSession(self._certificates.credentials.contexts, is_listener=incoming)
         return LinkConnection(
             machine=machine,
             owner=self,
@@ -591,10 +604,17 @@ class LinkHub:
             limits=self._limits,
             patience=self._patience,
             dialled=dialled,
-            incoming=incoming,
+            incoming=side is Side.LISTENER,
             faults=self._faults,
-            tls=tls,
+            contexts=self._tls_contexts,
+            encrypts=encrypts or self._identity.needs_tls(dialled),
+            trusts_network=self._trusts_network,
         )
+
+    def _tls_contexts(self) -> TlsContexts:
+        if self._certificates is None:
+            return self_signed_contexts()
+        return self._certificates.credentials.contexts
 
     async def _reload(self, certificates: CertificateFolder) -> None:
         """Follow the files of the certificate, and close the links that they no longer back."""
@@ -614,7 +634,7 @@ class LinkHub:
         dialer = Dialer(
             name,
             address,
-            make_connection=lambda: self._make_connection(name, Side.DIALER),
+            make_connection=partial(self._make_connection, name, Side.DIALER),
             unlinked=self._unlinked,
             report=lambda code, reason: self._report(name, code, reason),
             limits=self._limits,
@@ -639,7 +659,7 @@ class LinkHub:
         dialer = Dialer(
             None,
             address,
-            make_connection=lambda: self._make_connection(None, Side.DIALER),
+            make_connection=partial(self._make_connection, None, Side.DIALER),
             unlinked=self._unlinked,
             report=report,
             limits=self._limits,
@@ -697,7 +717,9 @@ class LinkHub:
         link = self._links.get(name) or self._shared.get(name)
         peer = link.peer if link is not None else None
         if peer is not None and peer.partner is not None and name != peer.name:
-            peer = LinkPeer(peer.partner, "gateway", peer.version, peer.keys)
+            peer = LinkPeer(
+                peer.partner, "gateway", peer.version, peer.keys, None, peer.can_encrypt
+            )
         traffic = self._traffic.get(name) or _Traffic()
         return LinkInfo(
             name=name,
@@ -717,6 +739,7 @@ class LinkHub:
             since=traffic.since,
             trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
             encrypted=link is not None and link.tls is not None,
+            can_encrypt=peer is not None and peer.can_encrypt,
             version=peer.version if peer is not None else None,
             keys=peer.keys if peer is not None else (),
         )

@@ -22,11 +22,12 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, name_of, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.errors import ConfigError, LocalProtocolError, RemoteProtocolError
 from presence_actors.links.handshake import (
     PROTOCOL,
+    Channel,
     Hello,
     LinkIdentity,
     Refusal,
@@ -40,7 +41,6 @@ __all__ = [
     "DATA",
     "FROM_PARTNER",
     "HELLO",
-    "TLS_HANDSHAKE",
     "TO_PARTNER",
     "FrameArrived",
     "FrameReader",
@@ -120,8 +120,6 @@ DATA: Final = 5
 FROM_PARTNER: Final = 6
 TO_PARTNER: Final = 7
 _KIND_LAST: Final = TO_PARTNER
-#: The first byte of a TLS connection. No plain link starts with it, because a hello is short.
-TLS_HANDSHAKE: Final = 0x16
 
 _HEADER: Final = struct.Struct(">IB")
 HEADER_SIZE: Final = _HEADER.size
@@ -247,6 +245,7 @@ class LinkPeer(msgspec.Struct, frozen=True):
     keys: tuple[str, ...] = ()
     #: The gateway in the peer's process, if the link is shared: both ends are nodes of one zone.
     partner: NodeId | None = None
+    can_encrypt: bool = True
 
     @property
     def name(self) -> NodeName:
@@ -278,8 +277,8 @@ class LinkClosed(msgspec.Struct, frozen=True, tag=True):
 
     Local codes are `silence`, `gone` (the connection ended), `late` (handshake timeout), `closing`,
     `replaced`, `superseded` and `busy`. Refusal codes are `version`, `cluster`, `shards`, `name`,
-    `self`, `zone`, `role`, `proof`, `tls`, `certificate`, `malformed` and `too_long`. If `by_peer`
-    is set, the peer closed the link and supplied the code and reason.
+    `self`, `zone`, `role`, `proof`, `plain`, `tls`, `certificate`, `malformed` and `too_long`. If
+    `by_peer` is set, the peer closed the link and supplied the code and reason.
     """
 
     code: str
@@ -326,13 +325,12 @@ class LinkMachine:
         self._hello = identity.hello(nonce)
         self._their_hello: Hello | None = None
         self._is_shared = False
-        self._certified: frozenset[ZoneId] | None = None
+        self._channel = Channel()
         self._state = LinkState.WAITS_FOR_HELLO
         self._frames = FrameReader(limits.handshake_frame_bytes_max)
         #: The handshake's deadline, and when bytes were last received.
         self._handshake_end = Instant(0)
         self._received_at = Instant(0)
-        self._has_received = False
         #: Set when the silence timeout is extended after a local stall. Cleared by received bytes.
         self._timeout_extended = False
         #: Added to the timeouts (`links.patience`).
@@ -354,13 +352,11 @@ class LinkMachine:
         """The latest measured round trip; None before the first."""
         return self._rtt_ms
 
-    def start(
-        self, now_ms: Instant, certified: frozenset[ZoneId] | None = None
-    ) -> list[LinkEffect]:
-        """Send the hello. Over TLS, `certified` has the zones in the peer's certificate."""
+    def start(self, now_ms: Instant, channel: Channel | None = None) -> list[LinkEffect]:
+        """Send the hello."""
         if self._state is LinkState.CLOSED:
             return []
-        self._certified = certified
+        self._channel = channel or Channel()
         self._handshake_end = Instant(now_ms + self._limits.handshake_ms)
         return [WriteBytes(frame(HELLO, msgspec.msgpack.encode(self._hello)))]
 
@@ -368,11 +364,6 @@ class LinkMachine:
         """Process received bytes."""
         if self._state is LinkState.CLOSED:
             return []
-        if not self._has_received and data:
-            self._has_received = True
-            if data[0] == TLS_HANDSHAKE:
-                zone = zone_of(self._identity.node)
-                return self.close("tls", f"peer: uses TLS, and zone {zone} has no --link-tls")
         self._received_at, self._timeout_extended = now_ms, False
         self._frames.feed(data)
         effects: list[LinkEffect] = []
@@ -511,16 +502,20 @@ class LinkMachine:
         theirs = read_hello(payload, self._identity.versions)
         is_seed = self._side is Side.DIALER and self._expected is None
         self._identity.check_hello(theirs, expected=self._expected, is_seed=is_seed)
-        self._identity.check_channel(theirs, self._certified)
+        self._identity.check_channel(theirs, self._channel)
         self._their_hello = theirs
         self._state = LinkState.WAITS_FOR_PROOF
         dialer, listener = self._hellos(theirs)
-        proof = self._identity.proof(self._side, dialer=dialer, listener=listener)
+        proof = self._identity.proof(
+            self._side, dialer=dialer, listener=listener, binding=self._channel.binding
+        )
         return [WriteBytes(frame(PROOF, proof))]
 
     def _on_proof(self, proof: bytes, theirs: Hello, now_ms: Instant) -> list[LinkEffect]:
         dialer, listener = self._hellos(theirs)
-        keys = self._identity.check_proof(proof, self._side.other, dialer=dialer, listener=listener)
+        keys = self._identity.check_proof(
+            proof, self._side.other, dialer=dialer, listener=listener, binding=self._channel.binding
+        )
         self._state = LinkState.OPEN
         self._frames.payload_bytes_max = self._limits.frame_bytes_max
         self._opened = self._keepalive_sent = now_ms
@@ -530,7 +525,10 @@ class LinkMachine:
         seats = (self._hello.node, theirs.node, theirs.partner or "")
         self._is_shared = self._hello.partner is not None and len({*map(zone_of, seats)}) == 1
         partner = NodeId(theirs.partner) if self._is_shared and theirs.partner else None
-        return [LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, version, keys, partner))]
+        peer = LinkPeer(
+            NodeId(theirs.node), theirs.role, version, keys, partner, theirs.can_encrypt
+        )
+        return [LinkOpened(peer)]
 
     def _hellos(self, theirs: Hello) -> tuple[Hello, Hello]:
         """Return the dialer's and the listener's hello."""

@@ -1,6 +1,12 @@
-"""Runs mutual TLS 1.3 for one connection, on buffers in memory.
+"""Runs TLS 1.3 for one connection, on buffers in memory.
 
-A certificate names its zone with the DNS name `ZONE.presence.internal`. Wildcards do not count.
+With a CA, both ends show a certificate that names their zone with the DNS name
+`ZONE.presence.internal`. Wildcards do not count.
+
+Without one, the listener shows a self-signed certificate, and both ends include its hash in their
+proofs of the cluster secret (channel binding, as in RFC 5929). Whoever stands between them must
+show another certificate, so both proofs fail. That takes no files, and follows a change of the
+secret.
 
 A listener serves plain and encrypted links on one port, and tells them apart by the first byte. The
 link's handshake then decides whether the peer may use a plain link (`LinkIdentity.check_channel`).
@@ -8,6 +14,7 @@ asyncio's TLS transport offers no such choice, and closes without the alert that
 """
 
 import contextlib
+import hashlib
 import ssl
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple, cast
@@ -15,9 +22,14 @@ from typing import Any, Final, NamedTuple, cast
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import RemoteProtocolError
-from presence_actors.links.link import TLS_HANDSHAKE
+from presence_actors.links.handshake import PLAIN_REMEDY
 
 ZONE_SUFFIX: Final = ".presence.internal"
+#: The first byte of a TLS connection. No plain link starts with it, because a hello is short.
+TLS_HANDSHAKE: Final = 0x16
+#: OpenSSL's code for a certificate that is its own issuer.
+_SELF_SIGNED: Final = 18
+_CA_REMEDY: Final = "start all zones with --link-tls"
 _READ_BYTES_MAX: Final = 16 * 1024
 #: {part of OpenSSL's name for a peer's alert: what it says about our certificate}.
 _ALERTS: Final = {
@@ -43,6 +55,8 @@ class TlsContexts(NamedTuple):
     listener: ssl.SSLContext
     #: The certificates of the trusted CAs, in DER.
     authorities: frozenset[bytes]
+    #: Without a CA: the listener's certificate, in DER.
+    self_signed: bytes = b""
 
 
 class TlsSession:
@@ -50,18 +64,18 @@ class TlsSession:
 
     def __init__(self, contexts: TlsContexts, *, is_listener: bool) -> None:
         self.authorities = contexts.authorities
-        #: The peer's certificate. Set when the TLS handshake completes.
+        self.is_established = False
+        #: Once established, with a CA: the peer's certificate.
         self.peer: Certificate | None = None
+        #: Without a CA: the hash of the listener's certificate.
+        self.binding = b""
+        self._self_signed = contexts.self_signed
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = contexts.listener if is_listener else contexts.dialer
         self._tls = context.wrap_bio(self._received, self._to_send, server_side=is_listener)
         self._first_byte: int | None = None
         if not is_listener:
             self._shake_hands()
-
-    def is_plain(self, data: bytes) -> bool:
-        """Return whether these are the peer's first bytes, and start a plain link."""
-        return self._first_byte is None and data[0] != TLS_HANDSHAKE
 
     def decrypt(self, data: bytes) -> bytes:
         """Process received bytes, and return the plaintext that they complete.
@@ -74,12 +88,12 @@ class TlsSession:
         self._received.write(data)
         chunks: list[bytes] = []
         try:
-            if self.peer is None:
+            if not self.is_established:
                 self._shake_hands()
             with contextlib.suppress(ssl.SSLWantReadError):
-                while self.peer is not None and (chunk := self._tls.read(_READ_BYTES_MAX)):
+                while self.is_established and (chunk := self._tls.read(_READ_BYTES_MAX)):
                     chunks.append(chunk)
-                if self.peer is not None:
+                if self.is_established:
                     raise _failure("tls", "has ended TLS")
         except ssl.SSLError as error:
             raise self._explained(error) from error
@@ -89,7 +103,7 @@ class TlsSession:
         """Add plaintext to the output. Before the handshake or after a failure, drop it."""
         unsent = memoryview(b"".join(chunks))
         with contextlib.suppress(ssl.SSLError):
-            while unsent and self.peer is not None:
+            while unsent and self.is_established:
                 unsent = unsent[self._tls.write(unsent) :]
 
     def take_output(self) -> bytes:
@@ -100,6 +114,12 @@ class TlsSession:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
+            return
+        self.is_established = True
+        if self._self_signed:
+            is_listener = self._tls.server_side
+            shown = self._self_signed if is_listener else self._tls.getpeercert(binary_form=True)
+            self.binding = hashlib.sha256(shown or b"").digest()
             return
         fields = cast("dict[str, Any]", self._tls.getpeercert())
         self.peer = Certificate(
@@ -114,14 +134,21 @@ class TlsSession:
 
     def _explained(self, error: ssl.SSLError) -> RemoteProtocolError:
         if self._first_byte == 0:  # The length of a plain hello starts with a zero.
-            return _failure("tls", "does not use TLS", "start all zones with --link-tls")
+            remedy = PLAIN_REMEDY if self._self_signed else _CA_REMEDY
+            return _failure("tls", "does not use TLS", remedy)
+        name = str(error.reason)
+        if getattr(error, "verify_code", 0) == _SELF_SIGNED or name.endswith(
+            "RETURN_A_CERTIFICATE"
+        ):
+            return _failure("tls", "has no certificate from a CA", _CA_REMEDY)
+        if self._self_signed and name.endswith(("ALERT_UNKNOWN_CA", "CERTIFICATE_REQUIRED")):
+            return _failure("tls", "requires a certificate from its CA", _CA_REMEDY)
         if isinstance(error, ssl.SSLCertVerificationError):
             return _failure(
                 "certificate",
                 f"has a certificate that is not accepted ({error.verify_message})",
                 "check its dates, and that its CA is in ca.crt",
             )
-        name = str(error.reason)
         for alert, meaning in _ALERTS.items():
             if name.endswith(alert):
                 return _failure("certificate", f"refuses this zone's certificate: {meaning}")

@@ -68,7 +68,7 @@ class App:
 
     def operator_token(self, namespace="default", *, ttl_s=600):
         secret = ClusterSecret.decode(self.server._zone._settings.link_secret.value)
-        return console_token(secret.keys, namespace, int(time.time()) + ttl_s)
+        return console_token(secret.keys, namespace, int(time.time()), int(time.time()) + ttl_s)
 
     async def user(self, name, *rooms, namespace="default", **options):
         token = self.kit_of(namespace).token(name, join=rooms)

@@ -4,27 +4,35 @@ This module does no I/O. Each error names the cause and the remedy.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import permutations
 from typing import Final
 
 from presence_actors.actors.directory import Directory, Inspection
 from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, command_for
 from presence_actors.actors.settings import Settings
-from presence_actors.config import ClusterConfig
+from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import zone_of
 from presence_actors.errors import UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
+from presence_actors.runtime.tcp import is_loopback
 
 __all__ = [
+    "EXPOSED_RAY",
     "fixed_difference",
+    "require_choices",
     "require_coexistence",
+    "require_meant_to_close",
     "require_no_split",
     "require_same_tokens",
     "require_stand_ins",
     "require_upgradable",
 ]
 
+EXPOSED_RAY: Final = (
+    "Ray has no token, so whoever reaches it can run code and read the keys: start it with "
+    "RAY_AUTH_MODE=token, or pass --trusted-network (see CHANGELOG.md#protect-ray-and-the-links)"
+)
 #: The versions before 0.5.0. Links cannot tell 0.4.0 from it, since both have one peer protocol.
 _TOO_OLD: Final = re.compile(r"0\.([0-4]\.|5\.0\.dev)")
 #: Constraints between a timeout of one process and an interval of another:
@@ -80,6 +88,82 @@ def require_upgradable(in_use: Iterable[Settings]) -> None:
                 remedy=f"upgrade it to 0.5.0 first, or stop it with: {command_for(zone, 'down')}, "
                 "and start this release on the same data; see CHANGELOG.md#come-from-050",
             )
+
+
+def require_choices(
+    running: Settings,
+    wanted: Settings,
+    inspections: Iterable[Inspection | None],
+    *,
+    is_ray_exposed: bool,
+) -> None:
+    """Check that nothing stays unprotected, or is taken from clients, without the operator's word.
+
+    Raises:
+        UsageError: Names every choice that is missing, so that one more command will do.
+    """
+    missing = [*_choices_about_tokens(running, wanted), *[EXPOSED_RAY] * is_ray_exposed]
+    if not wanted.config.trusted_network and (zones := _plain_zones(running, wanted, inspections)):
+        missing.append(
+            f"processes of zone {', '.join(zones)} run 0.5.0, which links without TLS: pass "
+            "--trusted-network, and once all zones are upgraded, restart with --unset "
+            "trusted-network (see CHANGELOG.md#protect-ray-and-the-links)"
+        )
+    if missing:
+        raise UsageError(
+            f"cluster {wanted.config.zone} is unchanged, since {'; and '.join(missing)}"
+        )
+
+
+def require_meant_to_close(running: Settings, given: ClusterConfig) -> None:
+    """Refuse a whole new configuration that closes an open cluster of 0.5.0, maybe by default."""
+    if running.has_own_key and running.config.is_undecided and given.closed:
+        raise UsageError(
+            f"tokens without permissions open everything in cluster {given.zone}",
+            remedy="give open=True to keep that, or refuse_old_tokens=True to end it; "
+            "see CHANGELOG.md#name-what-a-token-opens",
+        )
+
+
+def _choices_about_tokens(running: Settings, wanted: Settings) -> Iterator[str]:
+    config, idp = wanted.config, wanted.config.idp
+    if not (wanted.has_key or config.dev):
+        yield (
+            "it has no key for tokens: pass --jwt-key-file, or --dev "
+            "(see CHANGELOG.md#choose-a-key-or-development-mode)"
+        )
+    if wanted.has_own_key and config.is_undecided:
+        yield (
+            "tokens without permissions open everything in it: pass --open to keep that, or "
+            "--closed to end it (see CHANGELOG.md#name-what-a-token-opens)"
+        )
+    is_upgrade = running.release.version == "0.5.0"
+    if is_upgrade and idp and idp.needs_proof and not idp.verified_email:
+        yield (
+            f"it takes an unverified {idp.user_claim} for a user: pass --idp-allow-unverified to "
+            "keep that, or --idp-verified-email to end it (see CHANGELOG.md#verify-addresses)"
+        )
+
+
+def _plain_zones(
+    running: Settings, wanted: Settings, inspections: Iterable[Inspection | None]
+) -> list[str]:
+    """Return the zones with a link beyond loopback that a process which requires TLS would lose."""
+    config, seats = wanted.config, [one for one in inspections if one is not None]
+    hosts = [one.description.link_address[0] for one in seats if one.description.link_address]
+    hosts += [config.link_host] * (config.link_host != running.config.link_host)
+    joined = [parse_address("join", text)[0] for text in config.join]
+    plain = {
+        zone_of(link.name)
+        for one in seats
+        for link in one.links
+        if link.open and not (link.encrypted or link.can_encrypt)
+    }
+    return sorted(
+        zone
+        for zone in plain
+        if not all(map(is_loopback, hosts if zone == config.zone else hosts + joined))
+    )
 
 
 def require_coexistence(running: Sequence[Settings], wanted: Settings) -> None:

@@ -1,5 +1,6 @@
 """Reaches the disks of a Ray's machines: moves record files, and reads the log."""
 
+import os
 from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -8,12 +9,13 @@ from typing import Any, Protocol
 
 from ray.exceptions import RayError
 
-from presence_actors.actors.ray import actor_factory, connection
+from presence_actors.actors.ray import actor_factory, connection, context
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
 from presence_actors.runtime.logs.files import Cursor, read_after
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.storage import moving
 from presence_actors.storage.errors import DiskError, FileLocked
 from presence_actors.storage.other_zones import FolderUse, use_of
@@ -25,6 +27,7 @@ __all__ = [
     "collect_files",
     "copy_file",
     "has_served",
+    "is_ray_exposed",
     "move_file",
     "require_machines",
     "uses_of",
@@ -38,6 +41,17 @@ def require_machines(config: ClusterConfig) -> None:
             f"no machine of this Ray has CPUs and the label {label}",
             remedy=f"start Ray on some with --labels={label}, or correct --machine-label",
         )
+
+
+def is_ray_exposed() -> bool:
+    """Return whether this Ray listens beyond loopback, and asks its callers for no token."""
+    head = context.control_address().rpartition(":")[0].strip("[]")
+    if all(map(is_loopback, [head, *actor_factory.machine_addresses()])):
+        return False
+    # Ray's own process must say so: this one may have a token that Ray does not ask for.
+    with connection.translated("this machine's Ray"):
+        mode = actor_factory.run_on(context.ray_node_id(), os.getenv, "RAY_AUTH_MODE", "disabled")
+    return mode.lower() in ("", "disabled")
 
 
 def has_served(settings: Settings, machines: Iterable[str]) -> bool:

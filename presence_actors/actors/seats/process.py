@@ -50,6 +50,7 @@ from presence_actors.links.hub import LinkHub
 from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.link import LinkLimits
 from presence_actors.runtime.clock import SystemClock, shift_wall
+from presence_actors.runtime.tcp import is_loopback
 from presence_actors.wire.peer import (
     SUBJECT,
     VERSIONS,
@@ -144,6 +145,7 @@ class SeatRuntime:
             on_frame=self._on_frame,
             on_link=self._on_link if is_worker else None,
             tls=_link_tls(settings, seat),
+            trusts_network=config.trusted_network,
             limits=limits,
             faults=self._faults,
             clock=clock,
@@ -453,11 +455,11 @@ class HostedSeat:
 
 
 def _link_tls(settings: Settings, seat: Seat) -> LinkTls | None:
-    """Return a seat's use of TLS. A gateway links only within its zone, so it may need no key."""
+    """Return a seat's use of a CA. A gateway links only within its zone, so it may need no key."""
     config = settings.config
     if not config.link_tls:
         return None
-    needs_key = seat.role == "worker" or config.link_tls_inside
+    needs_key = seat.role == "worker" or config.link_tls_inside or not is_loopback(config.link_host)
     return LinkTls(
         folder=Path(config.link_tls) if needs_key else None,
         zone_secret=settings.zone_secret.value,

@@ -63,7 +63,8 @@ def console(
     is_local = key_file is None and (zone is not None or not names_gateways(url))
     folder = state_folder_of(zone or configured_zone()) if is_local else None
     if keys := cluster_secret_keys(folder, secret_file):
-        token = console_token(keys, namespace, int(time.time() + ttl_ms / 1_000) + 1)
+        now = time.time()
+        token = console_token(keys, namespace, int(now), int(now + ttl_ms / 1_000) + 1)
         shown = f"the namespace {namespace} and the zone's machines"
     elif gateways.key is not None:
         key, scopes = gateways.key, CONSOLE_SCOPES

@@ -276,8 +276,13 @@ OPTIONS: Final = (
         field="link_secret",
         load=_link_secret,
     ),
-    Option("link_tls", FOLDER, "Encrypt links between zones with these files; see `cert`."),
-    Option("link_tls_inside", SWITCH, "Encrypt links within the zone too."),
+    Option("link_tls", FOLDER, "Prove each link's zone with these certificates; see `cert`."),
+    Option("link_tls_inside", SWITCH, "Use them within the zone, even where plain links would do."),
+    Option(
+        "trusted_network",
+        SWITCH,
+        "Beyond loopback, accept Ray without a token and links without TLS.",
+    ),
     ADDRESS,
     Option(
         "data",
@@ -332,6 +337,12 @@ OPTIONS: Final = (
     _provider("idp_user_claim", "user_claim", TEXT, "The claim that names the user; default sub."),
     _provider(
         "idp_verified_email", "verified_email", SWITCH, "Require email_verified or xms_edov."
+    ),
+    _provider(
+        "idp_allow_unverified",
+        "allow_unverified",
+        SWITCH,
+        "Accept a user's email or phone_number that no claim calls verified.",
     ),
     _provider("idp_ns", "namespace", TEXT, "The namespace of its users."),
     _provider(

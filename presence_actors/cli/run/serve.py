@@ -44,6 +44,7 @@ _HELP: Final = {
     "Default: in the state folder.",
     **dict.fromkeys(_CLUSTER_OPTIONS),
     **dict.fromkeys(("join", "link_host", "link_port", "link_tls", "link_tls_inside")),
+    "trusted_network": None,
 }
 _ORDERS: Final = "cut, cut NODE, heal or kill NODE"
 

@@ -2,6 +2,7 @@
 
 They derive from the cluster secret, which exists whatever signs users' tokens. Such a token only
 reads over HTTP: one namespace, the refusals of callers without a valid token, and the zone's state.
+A revocation of all tokens of that namespace ends it.
 """
 
 from __future__ import annotations
@@ -25,19 +26,19 @@ CONSOLE_SCOPES: Final = (Scope.READ, Scope.LIST, Scope.EXPLAIN)
 _NOBODY: Final = UserId("")
 
 
-def console_token(keys: Sequence[bytes], namespace: str, expires_s: int) -> str:
+def console_token(keys: Sequence[bytes], namespace: str, issued_s: int, expires_s: int) -> str:
     """Return a token. During a change of the secret, it has a signature for each key."""
-    claims = f"{CONSOLE_PREFIX}{expires_s}.{namespace.encode().hex()}"
+    claims = f"{CONSOLE_PREFIX}{expires_s}.{namespace.encode().hex()}.{issued_s}"
     return ".".join([claims, *(_signature(key, claims) for key in keys)])
 
 
 def verify_console_token(token: str, keys: Sequence[bytes]) -> Identity:
     """Return the bearer of a token, or raise `TokenRefused`."""
-    parts = token.encode(errors="replace").decode("ascii", "replace").split(".", 5)
-    claims = ".".join(parts[:3])
+    parts = token.encode(errors="replace").decode("ascii", "replace").split(".", 6)
+    claims = ".".join(parts[:4])
     if not any(
         hmac.compare_digest(given.encode(), _signature(key, claims).encode())
-        for given in parts[3:]
+        for given in parts[4:]
         for key in keys
     ):
         error = "this link is incomplete, or for another cluster secret; run presence console"
@@ -45,7 +46,8 @@ def verify_console_token(token: str, keys: Sequence[bytes]) -> Identity:
     if int(parts[1]) <= time.time():
         raise TokenRefused(ErrorCode.TOKEN_EXPIRED, "the link has expired; run presence console")
     namespace = Namespace(bytes.fromhex(parts[2]).decode())
-    return Identity(namespace, _NOBODY, WallMs(int(parts[1]) * 1_000), CONSOLE_SCOPES)
+    expires, issued = (WallMs(int(seconds) * 1_000) for seconds in (parts[1], parts[3]))
+    return Identity(namespace, _NOBODY, expires, CONSOLE_SCOPES, issued=issued)
 
 
 def _signature(key: bytes, claims: str) -> str:

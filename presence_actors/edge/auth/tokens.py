@@ -60,8 +60,11 @@ __all__ = [
     "TokenVerifier",
 ]
 
-#: The claims that say whether `email` is verified: that of OpenID Connect, and that of Entra ID.
-_EMAIL_PROOFS: Final = ("email_verified", "xms_edov")
+#: {claim: those that say whether it is verified}. `xms_edov` is Entra ID's.
+_PROOFS: Final = {
+    "email": ("email_verified", "xms_edov"),
+    "phone_number": ("phone_number_verified",),
+}
 
 #: PyJWT's errors, and the parser errors that it does not wrap.
 _PARSE_ERRORS: Final = (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError)
@@ -330,6 +333,8 @@ class Provider:
             raise ConfigError("idp_audience", PERMIT_AUDIENCE, "is the audience of permits")
         if not is_namespace(config.namespace):
             raise ConfigError("idp_ns", config.namespace, f"must be {NAMESPACE_RULE}")
+        if config.verified_email and config.allow_unverified:
+            raise ConfigError("idp_allow_unverified", True, "contradicts --idp-verified-email")  # noqa: FBT003
         for scope in config.scopes:
             if scope not in tuple(Scope):
                 raise ConfigError("idp_scope", scope, f"must be one of {', '.join(Scope)}")
@@ -345,11 +350,6 @@ class Provider:
                 f"--idp-issuer is {self._config.issuer!r}, but the provider's discovery document "
                 f"has {self.keys.issuer!r}; tokens with that issuer are refused"
             )
-        if self._config.user_claim == "email" and not self._config.verified_email:
-            yield (
-                f"a token without {' or '.join(_EMAIL_PROOFS)} logs in as its email address, "
-                "which may not be its user's; refuse such tokens with --idp-verified-email"
-            )
 
     def identity(self, payload: bytes) -> Identity:
         """Return the bearer of a correctly signed token. Call this within `naming_the_claim`."""
@@ -358,8 +358,8 @@ class Provider:
         user = given.get(config.user_claim)
         if not isinstance(user, str):
             raise ValueError(f"{config.user_claim} must be a string that names the user")  # noqa: TRY004
-        if config.user_claim == "email" or config.verified_email:
-            self._check_email(given)
+        if config.user_claim in _PROOFS or config.verified_email:
+            self._check_verified(given)
         if config.audience_claim not in given:
             raise ValueError(
                 f"it lacks `{config.audience_claim}`; if another claim names the application, "
@@ -380,14 +380,16 @@ class Provider:
         )
         return claims.identity(is_open=config.open)
 
-    def _check_email(self, given: Mapping[str, object]) -> None:
-        proofs = [name for name in _EMAIL_PROOFS if given.get(name) is not None]
+    def _check_verified(self, given: Mapping[str, object]) -> None:
+        config = self._config
+        claim = config.user_claim if config.user_claim in _PROOFS else "email"
+        proofs = [name for name in _PROOFS[claim] if given.get(name) is not None]
         for name in proofs:
             # Some providers send a boolean as text or as a number.
             if str(given[name]).lower() not in ("true", "1"):
-                raise ValueError(f"{name} is false: the email address is not verified")
-        if self._config.verified_email and not proofs:
-            raise ValueError(f"{' or '.join(_EMAIL_PROOFS)} must be true")
+                raise ValueError(f"{name} is false: the {claim} is not verified")
+        if (config.verified_email or config.needs_proof) and not proofs:
+            raise ValueError(f"{_PROOFS[claim][0]} must be true; see CHANGELOG.md#verify-addresses")
 
     def _scopes(self, given: Mapping[str, object]) -> list[str]:
         config = self._config

@@ -104,6 +104,8 @@ async def zone(call: Call) -> web.Response:
         await call.run(CheckAccess())  # It refuses a revoked token.
         error = "this is for operators; use the token in the link of presence console"
         raise FrameRefused(ErrorCode.FORBIDDEN, error)
+    if call.driver.unready != "starting":  # It then has no revocations yet.
+        await call.check_access(CheckAccess())
     if call.api.summarize_zone is None:
         raise Unavailable(what="this gateway belongs to no zone", where="")
     return answer(await call.api.summarize_zone())
@@ -119,8 +121,7 @@ def _question(call: Call) -> LatestQuestion:
 
 
 async def _ask(call: Call, subject: str, question: LatestQuestion) -> dict[NodeName, Latest | None]:
-    if not call.is_operator:
-        await call.run(CheckAccess())  # It refuses a revoked token.
+    await call.run(CheckAccess())  # It refuses a revoked token.
     answers = await call.api.ask_zone(subject, encode_latest_question(question))
     return {name: decode_latest(one) for name, one in answers.items()}
 

@@ -38,7 +38,7 @@ OPERATOR = operator_token([KEY])
 WRONG = "no token of ours"
 CONSOLE = ("/v1/refusals", "/v1/webhooks", "/v1/zone", "/v1/token")
 LISTS = ("/v1/online", "/v1/online/count", "/v1/rooms", "/v1/triggers")
-OPERATORS = {"/v1/status": OPERATOR, "/v1/zone": console_token([KEY], "default", 2**32)}
+OPERATORS = {"/v1/status": OPERATOR, "/v1/zone": console_token([KEY], "default", 0, 2**32)}
 BIG = b" " * (CLIENT_FRAME_BYTES_MAX + 1)
 
 #: More requests than any rate limit allows in a burst.

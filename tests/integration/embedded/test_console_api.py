@@ -1,5 +1,6 @@
 """The routes of the console on two nodes: what they tell, and whom."""
 
+import asyncio
 import json
 import logging
 
@@ -104,6 +105,28 @@ async def test_no_other_scope_opens_them_and_a_link_neither_writes_nor_lasts():
         other_tenant = link.replace(b"default".hex(), b"other".hex())
         for wrong in (app.operator_token(ttl_s=-1), other_tenant, link[:-1], "console.é"):
             await app.get("/v1/refusals", wrong, status=401)
+
+
+async def test_revoking_all_tokens_ends_the_links_to_that_namespace():
+    paths = (*ROUTES, "/v1/explain?user=ann", "/v1/users?ids=ann", "/v1/topics/hall", "/v1/online")
+    paths += ("/v1/online/count", "/v1/rooms", "/v1/stats", "/v1/token", "/v1/events?users=ann")
+
+    def status(path, token):
+        return get(app.server.urls[1], path, token, silence_s=5)[0]
+
+    async with App() as app:
+        link, other = app.operator_token(), app.operator_token("other")
+        headers = {"Authorization": f"Bearer {link}"}
+        async with app.http.get(
+            f"{app.server.http_url}/v1/events?users=ann", headers=headers
+        ) as sse:
+            assert sse.status == 200
+            await app.kit.revoke_all()
+            await asyncio.wait_for(sse.read(), 5)
+        assert {path: status(path, link) for path in paths} == dict.fromkeys(paths, 401)
+        assert status("/v1/zone", other) == 200
+        await asyncio.sleep(1)  # What is signed from the next second on is valid.
+        assert status("/v1/explain?user=ann", app.operator_token()) == 200
 
 
 async def test_a_token_in_the_wrong_place_is_not_kept():

@@ -24,7 +24,7 @@ Play = Callable[[Scenario], None]
 class Node:
     """A hub with queues of its received frames, link changes and failures."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         node: str,
         *,
@@ -35,6 +35,7 @@ class Node:
         faults: LinkFaults | None = None,
         tls: LinkTls | None = None,
         clock: Clock | None = None,
+        trusts_network: bool = False,
     ) -> None:
         self.frames: asyncio.Queue[tuple[NodeId, bytes]] = asyncio.Queue()
         self.changes: asyncio.Queue[tuple[NodeId, bool, str]] = asyncio.Queue()
@@ -55,6 +56,7 @@ class Node:
             faults=faults,
             tls=tls,
             clock=clock,
+            trusts_network=trusts_network,
         )
         report = self.hub._report
 

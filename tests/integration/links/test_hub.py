@@ -251,6 +251,7 @@ async def test_handshakes_above_the_limit_are_refused(play: Play) -> None:
         streams = [await asyncio.open_connection(*node.address) for _ in range(3)]
         async with asyncio.timeout(STEP_SECONDS):
             assert b"handshakes are under way" in await streams[2][0].read()
+            streams[0][1].write(b"\0")  # A listener waits to see whether the dialer uses TLS.
             first_hello = await streams[0][0].read(5)
         assert len(first_hello) == 5
         for _, writer in streams:

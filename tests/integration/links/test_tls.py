@@ -107,12 +107,12 @@ def test_s_fed_id_no_plain_link_opens_with_a_zone_that_has_tls(
             why = await refusal(Node("b/w0/01", limits=LIMITS), "a/w0", listener)
             assert why.startswith("tls: b/w0/01: does not use TLS, which zone a requires")
         why = await refusal(node("a/w0", a), "b/w0", Node("b/w0/01", limits=LIMITS))
-        assert why == "tls: peer: does not use TLS; start all zones with --link-tls"
+        assert why == "tls: peer: has no certificate from a CA; start all zones with --link-tls"
         why = await refusal(node("a/w1", None), "a/w0", node("a/w0", a, inside=True))
         assert why.startswith("tls: a/w1/01: does not use TLS")
 
     play(scenario)
-    assert "uses TLS, and zone b has no --link-tls" in caplog.text
+    assert "requires a certificate from its CA; start all zones with --link-tls" in caplog.text
 
 
 def test_s_fed_id_the_cluster_secret_does_not_make_a_member_of_the_zone(

@@ -45,27 +45,28 @@ class Watchers:
 
     def add(self, connection: Connection) -> None:
         """Add a connection, held unless its user's blocks are loaded."""
-        if not connection.identity.user:
-            return  # An anonymous reader at a gateway without a key has no blocks.
-        view = self._gateway.subscriptions.want_user(connection.credentials.topic)
-        self._gateway.subscriptions.pin(view.topic)
-        self._by_user.setdefault(view.topic, {})[connection.id] = connection
-        self._set_blocks(connection, view.blocks)
+        gateway, topic = self._gateway, connection.credentials.topic
+        self._by_user.setdefault(topic, {})[connection.id] = connection
+        # A console, or an anonymous reader in development mode, has no blocks.
+        if connection.identity.user:
+            view = gateway.subscriptions.want_user(topic)
+            gateway.subscriptions.pin(topic)
+            self._set_blocks(connection, view.blocks)
         if self.blocks_of(connection.identity) is None:
-            self._held.setdefault(view.shard, {})[connection.id] = connection
-            self.held[connection.id] = view.shard
+            shard = gateway.upstreams.of(topic).shard
+            self._held.setdefault(shard, {})[connection.id] = connection
+            self.held[connection.id] = shard
 
     def remove(self, connection: Connection) -> None:
         """Remove a connection."""
-        if not connection.identity.user:
-            return
         topic = connection.credentials.topic
         del self._by_user[topic][connection.id]
         if not self._by_user[topic]:
             del self._by_user[topic]
         self._release(connection.id)
         self._gateway.subscriptions.blocks.pop(connection.id, None)
-        self._gateway.subscriptions.unpin(topic)
+        if connection.identity.user:
+            self._gateway.subscriptions.unpin(topic)
 
     def is_held(self, connection: ConnectionId) -> bool:
         """Return whether a connection waits for its user's blocks."""
@@ -84,7 +85,7 @@ class Watchers:
     def blocks_of(self, identity: Identity) -> Blocks | None:
         """Return the blocks of a user with a pinned topic, or None while the user must be held."""
         if not identity.user:
-            return NO_BLOCKS
+            return NO_BLOCKS if self._gateway.revocations.are_loaded(identity) else None
         view = self._gateway.subscriptions.want_user(user_topic(identity.namespace, identity.user))
         view.note_replica(is_current=self._gateway.upstreams.by_shard[view.shard].health.is_current)
         is_loaded = view.has_records and self._gateway.revocations.are_loaded(identity)

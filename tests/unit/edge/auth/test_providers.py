@@ -102,17 +102,23 @@ def test_a_providers_secret_signs_only_the_logins_of_its_users():
         TokenVerifier(None, idp_key=SECRET)
 
 
-@pytest.mark.parametrize("proof", ["email_verified", "xms_edov"])
-def test_an_unverified_address_is_refused_and_a_proof_can_be_required(proof):
-    lenient, strict = (sharing(user_claim="email", verified_email=on) for on in (False, True))
-    claims = SUPABASE | {"email": "a@shop.example"}
+@pytest.mark.parametrize(
+    ("claim", "proof"),
+    [("email", "email_verified"), ("email", "xms_edov"), ("phone_number", "phone_number_verified")],
+)
+def test_an_address_names_a_user_only_if_it_is_verified(claim, proof):
+    strict, lenient = sharing(user_claim=claim), sharing(user_claim=claim, allow_unverified=True)
+    claims = SUPABASE | {claim: "hers"}
     for no in (False, "false", "False", 0, "0"):
         with pytest.raises(TokenRefused, match=f"{proof} is false"):
             lenient.verify(signed(claims | {"email_verified": True} | {proof: no}))
     for yes in (True, "true", "1"):
-        assert strict.verify(signed(claims | {proof: yes})).user == "a@shop.example"
-    assert lenient.verify(signed(claims)).user == "a@shop.example"
-    with pytest.raises(TokenRefused, match="must be true"):
+        assert strict.verify(signed(claims | {proof: yes})).user == "hers"
+    assert lenient.verify(signed(claims)).user == "hers"
+    with pytest.raises(TokenRefused, match="must be true; see CHANGELOG"):
         strict.verify(signed(claims))
-    assert "--idp-verified-email" in asyncio.run(lenient.probe())[0]
-    assert asyncio.run(strict.probe()) == []
+
+
+def test_a_verified_email_can_be_required_of_any_user():
+    with pytest.raises(TokenRefused, match="email_verified must be true"):
+        sharing(verified_email=True).verify(signed(SUPABASE))

@@ -86,7 +86,10 @@ def test_it_chooses_neither_its_namespace_nor_its_scopes(file):
 
 def test_another_claim_can_name_the_user(file):
     verifier = loaded(idp=provider(file, user_claim="email"))
-    assert verifier.verify(ED.sign(email="a@shop.example", sub=None)).user == "a@shop.example"
+    assert (
+        verifier.verify(ED.sign(email="a@shop.example", email_verified=True, sub=None)).user
+        == "a@shop.example"
+    )
     with pytest.raises(TokenRefused, match="email must be a string"):
         verifier.verify(ED.sign())
     with pytest.raises(TokenRefused, match="email_verified is false"):
