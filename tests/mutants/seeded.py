@@ -1701,4 +1701,20 @@ MUTANTS: Final = (
         _PROMISE,
         "new-voters-end-the-lease",
     ),
+    Mutant(
+        "leave the certificate out of a link's proofs",
+        "presence_actors/links/handshake.py",
+        "parts += [binding] if binding else []",
+        "parts += []",
+        "tests/integration/links/test_beyond_loopback.py",
+        "a_relay_that_ends_tls",
+    ),
+    Mutant(
+        "let a console's link outlast a revocation",
+        "presence_actors/edge/auth/console_tokens.py",
+        "CONSOLE_SCOPES, issued=issued)",
+        "CONSOLE_SCOPES)",
+        "tests/integration/embedded/test_console_api.py",
+        "revoking_all_tokens",
+    ),
 )

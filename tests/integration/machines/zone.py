@@ -61,11 +61,11 @@ class Zone:
         for machine in self.servers:
             self.launch_on(machine)
 
-    def launch_on(self, machine: Machine, *, labels: str = "") -> None:
+    def launch_on(self, machine: Machine, *, labels: str = "", settings: str = "") -> None:
         self._install(machine)
         role = "head" if machine is self.head else f"worker {self.head.address}"
         ray_node = "presence-actors/deploy/ray-node"
-        machine.run(f"PRESENCE_RAY_LABELS={labels} {ray_node} --background {role}")
+        machine.run(f"{settings} PRESENCE_RAY_LABELS={labels} {ray_node} --background {role}")
 
     def _install(self, machine: Machine) -> None:
         project = machine.disk / "presence-actors"
@@ -136,6 +136,11 @@ class Zone:
     def incarnations(self) -> dict[str, str]:
         """Return the id of each seat's incarnation."""
         return {name: seat["description"]["node"] for name, seat in self._seats().items()}
+
+    def encrypted(self) -> set[bool]:
+        """Return whether the open links use TLS: one value if they agree."""
+        links = (link for seat in self._seats().values() for link in seat["links"])
+        return {link["encrypted"] for link in links if link["open"]}
 
     def served_without(self, machines: Iterable[Machine]) -> Callable[[str], bool]:
         """Return whether a user or a room has a replica on another machine, as they are now."""

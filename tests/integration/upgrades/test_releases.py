@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors import Leave, Message, Update
+from presence_actors import Leave, Message, Update, UsageError
 from presence_actors.backend import Backend
 from presence_actors.client.blocking import PresenceClient, connect
 from presence_actors.embedded import Server
@@ -171,10 +171,17 @@ def go_back(old: Installation, home: Path, urls: list[str]) -> None:
             assert getattr(event, "status", None) != "offline"
 
 
-def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home) -> None:
+def refusal(release: Installation, home: Path, command: str, capfd) -> str:
+    with pytest.raises(subprocess.CalledProcessError):
+        release.run(home, command)
+    return capfd.readouterr().err
+
+
+def test_clients_notice_no_rolling_upgrade_and_intents_survive_it(old, new, home, capfd) -> None:
     urls = up(old, home)
     store_intents(urls)
     with Crowd(urls, KEY).running() as crowd:
+        assert "--open to keep that, or --closed" in refusal(new, home, ROLL, capfd)
         assert (old.actors(), new.actors()) == (ACTORS, [])
         assert crowd.check() == 0
         new.run(home, UPGRADE)
@@ -207,6 +214,34 @@ def test_an_upgrade_is_taken_back_and_the_files_then_open_in_this_release(old, n
     with client(urls, "ann"), client(urls, "zoe"), Backend(urls, key=KEY) as backend:
         assert_activities(urls, "max", ann={"push": PUSH}, zoe={})
         assert backend.blocked("ann") == ["eve"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("start", "choice"), [("--closed", ""), ("", "--closed")])
+def test_a_cluster_that_was_or_gets_closed_stays_so_also_back_in_0_5(old, new, home, start, choice):
+    urls = up(old, home, start)
+    with connect(urls, mint("ann", key=KEY, join=["hall"])) as ann:
+        room = ann.join("hall")
+        for release, command in ((new, f"{ROLL} {choice}"), (old, ROLL)):
+            release.run(home, command)
+            assert release.actors() == ACTORS
+            room.update(after=command)
+            with client(urls, "eve") as eve, pytest.raises(UsageError, match="may not join"):
+                eve.join("hall")
+
+
+@pytest.mark.long
+def test_a_cluster_without_a_key_upgrades_only_with_dev(old, new, home, capfd) -> None:
+    port = first_of_free_ports(2)
+    old.run(home, f"up --port {port} --shards 4 --metrics-port 0")
+    with connect(f"ws://127.0.0.1:{port}", "dev:ann") as ann:
+        room = ann.join("hall")
+        assert "#choose-a-key-or-development-mode" in refusal(new, home, ROLL, capfd)
+        assert (old.actors(), new.actors()) == (ACTORS, [])
+        for release, command in ((new, f"{ROLL} --dev"), (old, ROLL)):
+            release.run(home, command)
+            assert release.actors() == ACTORS
+            room.update(after=command)
 
 
 @pytest.mark.long
