@@ -20,6 +20,7 @@ because every release must be able to read the hello of every other.
 
 import hashlib
 import hmac
+from collections.abc import Iterable
 from enum import Enum
 from typing import Annotated, Final, Literal, NamedTuple, TypeVar, cast
 
@@ -99,6 +100,10 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     partner: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)] | None = None
     #: Whether the sender uses TLS when a peer asks for it, which release 0.5.0 does not.
     can_encrypt: bool = False
+    #: `Knobs.horizon_ms`; 0 if unspecified.
+    horizon_ms: Annotated[int, msgspec.Meta(ge=0)] = 0
+    #: Equal in all processes of a zone from its start to its stop; empty if unspecified.
+    launch: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,7 +133,9 @@ class LinkIdentity:
 
     __slots__ = (
         "cluster",
+        "horizon_ms",
         "keys",
+        "launch",
         "node",
         "partner",
         "role",
@@ -138,7 +145,7 @@ class LinkIdentity:
         "zone_secret",
     )
 
-    def __init__(  # once per process, from configuration
+    def __init__(  # noqa: PLR0913  # once per process, from configuration
         self,
         *,
         cluster: str,
@@ -146,6 +153,8 @@ class LinkIdentity:
         role: str,
         secret: bytes,
         shards: int = 0,
+        horizon_ms: int = 0,
+        launch: str = "",
         zone_secret: bytes | None = None,
         tls_inside: bool = False,
         versions: range = VERSIONS,
@@ -165,6 +174,8 @@ class LinkIdentity:
         self.keys = ClusterSecret.decode(secret).keys
         self.versions = versions
         self.shards = shards
+        self.horizon_ms = horizon_ms
+        self.launch = launch
         self.zone_secret = zone_secret
         self.tls_inside = tls_inside
         try:
@@ -192,6 +203,8 @@ class LinkIdentity:
             proofs_max=KEYS_MAX,
             partner=self.partner,
             can_encrypt=True,
+            horizon_ms=self.horizon_ms,
+            launch=self.launch,
         )
 
     def proof(self, prover: Side, *, dialer: Hello, listener: Hello, binding: bytes = b"") -> bytes:
@@ -296,8 +309,8 @@ class LinkIdentity:
             is_seed: Whether this node dialled a seed, which must be in another zone.
 
         Raises:
-            RemoteProtocolError: The peer has another cluster name or shard count, has an unexpected
-                name or this node's name, or is a seed in this node's zone.
+            RemoteProtocolError: The peer has another cluster name, shard count or horizon, has an
+                unexpected name or this node's name, or is a seed in this node's zone.
         """
         if hello.cluster != self.cluster:
             raise RemoteProtocolError(
@@ -312,6 +325,15 @@ class LinkIdentity:
                 code="shards",
                 reason=f"has {hello.shards} shards and {name_of(self.node)} has {self.shards}",
                 remedy="give all zones the same number: up --shards",
+            )
+        if hello.horizon_ms and self.horizon_ms and hello.horizon_ms != self.horizon_ms:
+            # One zone would drop tombstones on which the other relies, and users would come back.
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code="horizon",
+                reason=f"has horizon_ms = {hello.horizon_ms} and {name_of(self.node)} has "
+                f"{self.horizon_ms}",
+                remedy="give all zones the same; see CHANGELOG.md#check-your-zones",
             )
         if name_of(hello.node) == name_of(self.node):
             raise RemoteProtocolError(
@@ -334,6 +356,26 @@ class LinkIdentity:
                 code="name",
                 reason=f"answers at the address of {expected}",
                 remedy="look the address up again",
+            )
+
+
+def check_namesakes(hello: Hello, linked: Iterable[tuple[NodeId, str]]) -> None:
+    """Refuse a second zone of a name, while one of these nodes with their launches is of the first.
+
+    A zone that has stopped or is lost has no open link, so its next launch is accepted.
+
+    Raises:
+        RemoteProtocolError: Another launch of the peer's zone is linked.
+    """
+    zone = zone_of(hello.node)
+    for node, launch in linked if hello.launch else ():
+        if zone_of(node) == zone and launch not in ("", hello.launch):
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code="namesake",
+                reason=f"is of a second zone {zone}, while {name_of(node)} of the first is linked",
+                remedy="stop that one first, or choose another name with --zone; "
+                "see CHANGELOG.md#check-your-zones",
             )
 
 

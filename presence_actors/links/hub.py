@@ -242,6 +242,8 @@ class LinkHub:
         cluster: The cluster's name; both ends of a link must agree.
         secret: The encoded `ClusterSecret`, at least 16 bytes.
         shards: The number of shards. A peer with another number is refused; 0 skips the check.
+        horizon_ms: Likewise, `Knobs.horizon_ms`.
+        launch: Tells this start of the zone from another zone of its name (`check_namesakes`).
         host: The address to listen on.
         port: The port to listen on; 0 picks a free port.
         on_frame: Called with (node, payload) for each frame. It must not raise or block.
@@ -268,6 +270,8 @@ class LinkHub:
         host: str,
         port: int,
         shards: int = 0,
+        horizon_ms: int = 0,
+        launch: str = "",
         on_frame: Callable[[NodeId, bytes], None],
         on_link: Callable[[NodeId, bool, str], None] | None = None,
         tls: LinkTls | None = None,
@@ -288,6 +292,8 @@ class LinkHub:
             role=role,
             secret=secret,
             shards=shards,
+            horizon_ms=horizon_ms,
+            launch=launch,
             zone_secret=None if tls is None else tls.zone_secret,
             tls_inside=tls is not None and tls.inside,
             versions=versions,
@@ -587,6 +593,10 @@ class LinkHub:
             None if closed is None or name in self._shared else (closed.code, closed.reason)
         )
 
+    def _peers_in_other_zones(self) -> list[LinkPeer]:
+        peers = (link.peer for link in self._links.values() if link.peer is not None)
+        return [peer for peer in peers if zone_of(peer.node) != zone_of(self._name)]
+
     def _make_connection(
         self, dialled: str | None, side: Side, *, encrypts: bool = False
     ) -> LinkConnection:
@@ -596,6 +606,7 @@ class LinkHub:
             expected=None if dialled is None else NodeName(dialled),
             nonce=secrets.token_bytes(NONCE_SIZE),
             limits=self._limits,
+            linked=self._peers_in_other_zones,
         )
         return LinkConnection(
             machine=machine,

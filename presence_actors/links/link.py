@@ -17,6 +17,7 @@ half that time, which costs neither process a wake-up.
 """
 
 import struct
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from typing import Final
 
@@ -33,6 +34,7 @@ from presence_actors.links.handshake import (
     Refusal,
     Role,
     Side,
+    check_namesakes,
     read_hello,
     read_refusal,
 )
@@ -246,6 +248,8 @@ class LinkPeer(msgspec.Struct, frozen=True):
     #: The gateway in the peer's process, if the link is shared: both ends are nodes of one zone.
     partner: NodeId | None = None
     can_encrypt: bool = True
+    #: As in `Hello`.
+    launch: str = ""
 
     @property
     def name(self) -> NodeName:
@@ -276,9 +280,10 @@ class LinkClosed(msgspec.Struct, frozen=True, tag=True):
     """Close the connection. This is always a link's last effect.
 
     Local codes are `silence`, `gone` (the connection ended), `late` (handshake timeout), `closing`,
-    `replaced`, `superseded` and `busy`. Refusal codes are `version`, `cluster`, `shards`, `name`,
-    `self`, `zone`, `role`, `proof`, `plain`, `tls`, `certificate`, `malformed` and `too_long`. If
-    `by_peer` is set, the peer closed the link and supplied the code and reason.
+    `replaced`, `superseded` and `busy`. Refusal codes are `version`, `cluster`, `shards`,
+    `horizon`, `name`, `namesake`, `self`, `zone`, `role`, `proof`, `plain`, `tls`, `certificate`,
+    `malformed` and `too_long`. If `by_peer` is set, the peer closed the link and supplied the code
+    and reason.
     """
 
     code: str
@@ -307,6 +312,7 @@ class LinkMachine:
         expected: The node name that a dialer expects.
         nonce: 32 random bytes, never reused.
         limits: Timeouts and size limits.
+        linked: Returns the peers in other zones that this node has open links with.
     """
 
     def __init__(
@@ -317,7 +323,9 @@ class LinkMachine:
         expected: NodeName | None,
         nonce: bytes,
         limits: LinkLimits,
+        linked: Callable[[], Iterable[LinkPeer]] = tuple,
     ) -> None:
+        self._linked = linked
         self._identity = identity
         self._side = side
         self._expected = expected
@@ -503,6 +511,7 @@ class LinkMachine:
         is_seed = self._side is Side.DIALER and self._expected is None
         self._identity.check_hello(theirs, expected=self._expected, is_seed=is_seed)
         self._identity.check_channel(theirs, self._channel)
+        check_namesakes(theirs, ((peer.node, peer.launch) for peer in self._linked()))
         self._their_hello = theirs
         self._state = LinkState.WAITS_FOR_PROOF
         dialer, listener = self._hellos(theirs)
@@ -526,7 +535,13 @@ class LinkMachine:
         self._is_shared = self._hello.partner is not None and len({*map(zone_of, seats)}) == 1
         partner = NodeId(theirs.partner) if self._is_shared and theirs.partner else None
         peer = LinkPeer(
-            NodeId(theirs.node), theirs.role, version, keys, partner, theirs.can_encrypt
+            NodeId(theirs.node),
+            theirs.role,
+            version,
+            keys,
+            partner,
+            theirs.can_encrypt,
+            theirs.launch,
         )
         return [LinkOpened(peer)]
 

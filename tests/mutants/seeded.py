@@ -130,6 +130,22 @@ MUTANTS: Final = (
         "steady",
     ),
     Mutant(
+        "let a second zone of a name replace the first",
+        "presence_actors/links/hub.py",
+        "            linked=self._peers_in_other_zones,\n",
+        "",
+        "tests/integration/links/test_seeds.py",
+        "second_zone",
+    ),
+    Mutant(
+        "let a token choose an algorithm that its key's label excludes",
+        "presence_actors/edge/auth/keys.py",
+        "(label,) if label in _OF_RSA else algorithms",
+        "algorithms",
+        "tests/unit/edge/auth/test_public_keys.py",
+        "label_binds",
+    ),
+    Mutant(
         "reuse an origin after a restart",
         "presence_actors/core/ids.py",
         'f"{name}/{start_wall_ms & (1 << 48) - 1:012x}{random_64 & (1 << 64) - 1:016x}"',

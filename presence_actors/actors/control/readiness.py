@@ -25,8 +25,21 @@ _START_ERROR_SECONDS: Final = 3.0
 _CONTACT_SECONDS: Final = 5.0
 #: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
 _FINAL_CODES: Final = frozenset(
-    {"version", "cluster", "shards", "proof", "self", "zone", "role", "tls", "certificate"}
+    {
+        "version",
+        "cluster",
+        "shards",
+        "horizon",
+        "proof",
+        "self",
+        "zone",
+        "role",
+        "tls",
+        "certificate",
+    }
 )
+#: These count only after that wait, since the link to a lost zone of this name must first time out.
+_LASTING_CODES: Final = frozenset({"namesake"})
 #: Ignores proxies set in the environment: the gateways are on the local network.
 _direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -60,6 +73,7 @@ def wait_until_ready(
             return
         progress(", ".join(missing))
         time.sleep(_POLL_SECONDS)
+    Contact(config, describe()).require_not_refused(_LASTING_CODES)
 
 
 def _wait_for_actors(
@@ -146,7 +160,7 @@ class Contact:
                 missing[address] = reason.removeprefix(f"{address}: ")
         return missing
 
-    def require_not_refused(self) -> None:
+    def require_not_refused(self, codes: frozenset[str] = _FINAL_CODES) -> None:
         """Check that no joined zone has permanently refused this one.
 
         Raises:
@@ -154,5 +168,5 @@ class Contact:
         """
         for (host, port), seeds in self._seeds.items():
             for seed in seeds:
-                if not seed.open and seed.code in _FINAL_CODES:
+                if not seed.open and seed.code in codes:
                     raise UsageError(f"cannot join {host}:{port}: {seed.trouble}")

@@ -44,6 +44,7 @@ from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of, ta
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.certificates import LinkTls
+from presence_actors.links.cluster_secret import fingerprint_of
 from presence_actors.links.connection import LinkInfo
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
@@ -142,6 +143,9 @@ class SeatRuntime:
             host=link_host,
             port=config.link_port + seat.index if is_worker and config.link_port else 0,
             shards=config.shards,
+            horizon_ms=config.knobs.horizon_ms,
+            # Each start draws that secret anew, and a rolling restart keeps it.
+            launch=fingerprint_of(settings.zone_secret.value),
             on_frame=self._on_frame,
             on_link=self._on_link if is_worker else None,
             tls=_link_tls(settings, seat),

@@ -5,6 +5,8 @@ import re
 
 import pytest
 
+from presence_actors.actors.local.local_ray import processes_of
+from presence_actors.actors.local.state_folder import StateFolder
 from tests.integration.cli.conftest import Operator, error_lines, remember
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -106,6 +108,33 @@ def test_a_zone_is_told_why_it_cannot_join_and_that_it_is_retired(operator: Oper
     assert line.endswith(": presence retire-zone b --undo")
     assert operator.run("retire-zone", "b", "--undo").returncode == 0
     wait_until_shown(operator, "a", " 4/4 ")
+    for zone in "ba":
+        assert operator.run("down", "--zone", zone).returncode == 0
+
+
+@pytest.mark.ray
+@pytest.mark.long
+def test_another_horizon_and_a_second_zone_of_a_name_are_refused(operator: Operator) -> None:
+    """That zone then takes the place of the first, which has crashed, without any of its files."""
+    address, joining = start_zone_a(operator)
+    line = operator.is_refused(*joining, "--zone=b", "--shards=4", "--knob=horizon=2h")
+    assert re.search(rf"cannot join {address}: .*horizon_ms = .*#check-your-zones", line)
+    assert operator.run(*joining, "--zone=b", "--shards=4").returncode == 0
+    (folder := operator.state_dir / "elsewhere").mkdir()
+    other, secret = Operator(folder), operator.state_dir / "a/cluster_secret"
+    second = ("up", "--dev", "--zone=b", f"--join={address}", f"--secret-file={secret}", *SMALL)
+    second += (f"--port={first_of_free_ports(1)}",)
+    try:
+        assert re.search(r"second zone b, .*#check-your-zones", other.is_refused(*second))
+        assert operator.run("status", "--zone=b").returncode == 0
+        for process in processes_of(StateFolder(operator.state_dir / "b").read().local_ray):
+            process.kill()
+        up = other.run(*second)
+        assert (up.returncode, error_lines(up)) == (0, [])
+        wait_until_shown(other, "b", " 4/4 ")
+        wait_until_shown(operator, "a", " 4/4 ")
+    finally:
+        other.run("down", "--zone=b")
     for zone in "ba":
         assert operator.run("down", "--zone", zone).returncode == 0
 

@@ -24,13 +24,15 @@ Play = Callable[[Scenario], None]
 class Node:
     """A hub with queues of its received frames, link changes and failures."""
 
-    def __init__(  # noqa: PLR0913
+    def __init__(  # noqa: PLR0913  # those of a hub
         self,
         node: str,
         *,
         secret: bytes = SECRET,
         port: int = 0,
         shards: int = 0,
+        horizon_ms: int = 0,
+        launch: str = "",
         limits: LinkLimits | None = None,
         faults: LinkFaults | None = None,
         tls: LinkTls | None = None,
@@ -50,6 +52,8 @@ class Node:
             host="127.0.0.1",
             port=port,
             shards=shards,
+            horizon_ms=horizon_ms,
+            launch=launch,
             on_frame=lambda peer, payload: self.frames.put_nowait((peer, payload)),
             on_link=lambda *change: self.changes.put_nowait(change),
             limits=limits,

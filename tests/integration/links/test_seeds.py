@@ -100,6 +100,7 @@ async def test_removed_seeds_are_not_dialled_and_their_links_stay_open(play: Pla
     ("code", "says"),
     [
         ("shards", "has 16 shards and b/w0 has 8"),
+        ("horizon", "horizon_ms = 2"),
         ("proof", "secret"),
         ("self", "own name"),
         ("zone", "is in zone b, the same as b/w0"),
@@ -113,8 +114,8 @@ async def test_an_unlinked_seed_reports_a_code_and_a_reason(
     name = {"self": "b/w0/02", "zone": "b/w1/01"}.get(code, "a/w1/01")
     shards = 16 if code == "shards" else 8
     async with (
-        Node(name, secret=secret, shards=shards) as there,
-        Node("b/w0/01", secret=b"s" * 32, shards=8) as one,
+        Node(name, secret=secret, shards=shards, horizon_ms=1 + (code == "horizon")) as there,
+        Node("b/w0/01", secret=b"s" * 32, shards=8, horizon_ms=1) as one,
     ):
         if code == "unreachable":
             await there.hub.close()
@@ -124,6 +125,38 @@ async def test_an_unlinked_seed_reports_a_code_and_a_reason(
         assert not seed.open
         assert says in seed.trouble
         assert one.changes.empty()
+
+
+@pytest.mark.parametrize("second", ["b/w0/02", "b/w1/02"])
+async def test_a_second_zone_of_a_name_is_refused_until_the_first_has_ended(
+    play: Play, second: str
+) -> None:
+    async with (
+        Node("a/w0/01", launch="of a") as hub,
+        Node("b/w0/01", launch="first") as first,
+        Node(second, launch="second", limits=LIMITS) as namesake,
+    ):
+        first.hub.set_seeds([hub.address])
+        assert await hub.change() == ("b/w0/01", True, "open")
+        namesake.hub.set_seeds([hub.address])
+        await until(lambda: namesake.hub.seeds()[0].code == "namesake")
+        assert "second zone b, while b/w0 of the first is linked" in namesake.hub.seeds()[0].trouble
+        assert (hub.changes.empty(), namesake.changes.empty()) == (True, True)
+        await first.hub.close()
+        assert await namesake.change() == ("a/w0/01", True, "open")
+
+
+@pytest.mark.parametrize("launches", [("one", "one"), ("", "one"), ("one", "")])
+async def test_a_zone_links_while_it_is_upgraded_or_taken_back(play: Play, launches) -> None:
+    """A process of 0.5.0 names neither its launch nor its horizon."""
+    async with (
+        Node("a/w0/01", launch="of a", horizon_ms=1) as hub,
+        Node("b/w0/01", launch=launches[0]) as one,
+        Node("b/w1/02", launch=launches[1]) as other,
+    ):
+        for node in (one, other):
+            node.hub.set_seeds([hub.address])
+            assert await node.change() == ("a/w0/01", True, "open")
 
 
 async def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
