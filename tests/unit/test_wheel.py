@@ -47,6 +47,7 @@ def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> Non
 def test_the_copies_of_the_version_agree_with_the_package() -> None:
     assert yaml.safe_load(text_of(ROOT / "CITATION.cff"))["version"] == __version__
     assert _project(_CLIENT)["version"] == __version__
+    assert f"/presence_actors-{__version__}-py3-none-any.whl" in text_of(ROOT / "docs/ray.md")
     package = json.loads(text_of(ROOT / "js/package.json"))
     lock = json.loads(text_of(ROOT / "js/package-lock.json"))
     examples = [json.loads(text_of(path)) for path in ROOT.glob("examples/*/package-lock.json")]

@@ -225,7 +225,8 @@ def _require_chosen_access(settings: Settings) -> None:
                 name,
                 getattr(config, name),
                 "needs --jwt-key-file in place of --dev: without a key a client can claim any "
-                "identity, so gateways serve a loopback address only",
+                "identity, so gateways serve a loopback address only; "
+                "see CHANGELOG.md#choose-a-key-or-development-mode",
             )
     if settings.has_own_key and config.is_undecided:
         raise ConfigError(
