@@ -231,6 +231,25 @@ def test_a_cluster_that_was_or_gets_closed_stays_so_also_back_in_0_5(old, new, h
 
 
 @pytest.mark.long
+def test_writes_are_confirmed_while_both_releases_run_and_outlast_a_stop(old, new, home) -> None:
+    urls, blocked, mixed = up(old, home), [], 0
+    with contextlib.ExitStack() as stack:
+        backends = [stack.enter_context(Backend(one, key=KEY)) for one in (urls, urls[::-1])]
+        rolling = stack.enter_context(ThreadPoolExecutor()).submit(new.run, home, UPGRADE)
+        while not rolling.done():
+            for backend in backends:
+                blocked.append(user := f"user{len(blocked)}")
+                backend.block(user, "eve")
+            mixed += "NodeActor" in old.actors() and "NodeActor" in new.actors()
+            time.sleep(0.1)
+        rolling.result()
+    assert mixed > 10
+    new.run(home, "down")
+    with Backend(up(new, home), key=KEY) as backend:
+        assert [user for user in blocked if backend.blocked(user) != ["eve"]] == []
+
+
+@pytest.mark.long
 def test_a_cluster_without_a_key_upgrades_only_with_dev(old, new, home, capfd) -> None:
     port = first_of_free_ports(2)
     old.run(home, f"up --port {port} --shards 4 --metrics-port 0")
