@@ -318,7 +318,7 @@ class DrainRequested(msgspec.Struct, frozen=True, tag=True):
     spread_ms: int = 0
     #: The URLs of the gateways that are to share the clients; by default all others of the zone.
     to: list[str] = []
-    #: How long each client is to wait before it reconnects.
+    #: How long each client is to wait before it reconnects. Set only if another zone takes over.
     pause_ms: int = 0
 
 

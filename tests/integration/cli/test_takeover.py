@@ -127,6 +127,8 @@ async def take_over(page: Page, receiver: WebhookReceiver) -> None:
 
         await page.run(start_new)
         assert (await page.run(drain, "--over", "2s")).stdout.splitlines()[0] in PAGE
+        with pytest.raises(aiohttp.ClientResponseError, match="503"):
+            await http("PUT", page.old_url, "erin/hidden-from/max")
         await page.run(retire)
         await page.run(down)
         await asyncio.sleep(SILENCE_SECONDS)

@@ -305,6 +305,8 @@ class Drain:
         self.reason: str | None = None
         self.spread_ms = 0
         self.pause_ms = 0
+        #: Whether another zone takes over, which may never get what is written here from now on.
+        self.is_takeover = False
         self._waiting: deque[tuple[Instant, ConnectionId]] = deque()
         self._to: Sequence[str] = ()
         #: The number of clients that were sent away.
@@ -322,6 +324,7 @@ class Drain:
     ) -> None:
         """Start a drain, and schedule the connections evenly over `spread_ms`."""
         self.reason, self.spread_ms, self._to, self.pause_ms = reason, spread_ms, to, pause_ms
+        self.is_takeover |= pause_ms > 0
         count = max(1, len(connections))
         self._waiting = deque(
             (Instant(now + index * spread_ms // count), connection)
@@ -346,7 +349,7 @@ class Drain:
 
     def end(self) -> None:
         """Cancel the drain: admit clients again, and keep the remaining ones."""
-        self.reason = None
+        self.reason, self.is_takeover = None, False
         self._waiting.clear()
 
     def deadline(self) -> Instant | None:

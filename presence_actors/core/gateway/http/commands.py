@@ -89,6 +89,10 @@ __all__ = ["Commands"]
 
 _READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
 _ABANDONED: Final = "the command has waited so long that its caller may have given up"
+_TAKEN_OVER: Final = (
+    "this zone is drained, so a write could be lost; send it to the new zone "
+    "(see CHANGELOG.md#check-your-zones)"
+)
 _TOO_OLD: Final = (
     f"the command was made more than {REPEAT_MS_MAX // 60_000} minutes ago, and cannot be "
     "repeated; give its time in milliseconds, by the gateway's clock"
@@ -119,6 +123,7 @@ class Commands:
     ) -> None:
         self._gateway = gateway
         self._permissions = permissions
+        self._drain = connections.drain
         self.forgetting = ForgetCommands(gateway, self._take_report)
         self.explanations = Explanations(gateway, connections)
         self.triggers = TriggerCommands(gateway)
@@ -138,6 +143,10 @@ class Commands:
             return
         if self._gateway.upstreams.beats.lease.has_ended and not isinstance(event.act, _READS):
             self._refuse(event, ErrorCode.UNAVAILABLE, LAPSED)
+            return
+        # The takeover waits for HTTP sessions, so the backend must be able to end them.
+        if self._drain.is_takeover and not isinstance(event.act, _READS | Withdraw):
+            self._refuse(event, ErrorCode.UNAVAILABLE, _TAKEN_OVER)
             return
         if self._is_abandoned(event):
             self._refuse(event, ErrorCode.UNAVAILABLE, _ABANDONED)

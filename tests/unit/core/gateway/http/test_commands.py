@@ -15,7 +15,7 @@ from presence_actors.core.commands import (
     http_session_id,
 )
 from presence_actors.core.effects import CommandResult, GatewayEffect
-from presence_actors.core.events import ActRequested
+from presence_actors.core.events import ActRequested, DrainCancelled, DrainRequested
 from presence_actors.core.ids import Namespace, RequestId, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -69,6 +69,21 @@ def test_a_choose_command_is_answered_when_a_replica_has_the_intent() -> None:
         ("default/user:alice", "alice", "intent"),
         "dnd",
     )
+
+
+def test_a_zone_that_is_taken_over_confirms_no_write_until_that_is_undone() -> None:
+    stage, hide = Stage(), Choose(ALICE, Intent(status="invisible"))
+    asks(stage, posts())
+    stage.ticks()
+    stage.happens(DrainRequested("takeover", to=["ws://b"], pause_ms=500))
+    stage.happens(DrainRequested("the gateway stops"))
+    assert refusal(asks(stage, hide)) is ErrorCode.UNAVAILABLE
+    for harmless in (ReadIntent(ALICE), Withdraw(ALICE, DOOR)):
+        assert [one.refusal for one in acted(asks(stage, harmless) + stage.ticks())] == [None]
+    assert not stage.replica.chosen
+    stage.happens(DrainCancelled())
+    stage.happens(DrainRequested("a restart", to=["ws://a"]))
+    assert [one.refusal for one in acted(asks(stage, hide) + stage.ticks())] == [None]
 
 
 def test_a_kick_ends_the_session_when_its_end_request_comes_back() -> None:
