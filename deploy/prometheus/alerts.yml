@@ -182,8 +182,8 @@ groups:
         annotations:
           summary: Triggers of zone {{ $labels.zone }} are long due
           description: >-
-            Triggers have been due for two minutes, so locks and seats stay taken. `presence status`
-            says what they wait for: mostly a silent server or your backend.
+            Triggers have been due for two minutes, or the zone has lost its webhook, so locks and
+            seats stay taken. `presence status` says what they wait for.
           runbook: docs/monitoring.md#presence-status
 
       - alert: PresenceWebhooksFailing
@@ -322,15 +322,4 @@ groups:
         annotations:
           summary: The disk of {{ $labels.seat }} of zone {{ $labels.zone }} is nearly full
           description: The data folder has less than 500 MB left. Free some space.
-          runbook: docs/monitoring.md#alerts
-
-      - alert: PresenceWebhooksAbandoned
-        expr: >-
-          max by (zone, seat) (increase(presence_webhooks_total{outcome="abandoned"}[15m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: >-
-            {{ $labels.seat }} of zone {{ $labels.zone }} has given up webhooks
-          description: >-
-            The receiver failed every attempt. `presence webhooks` lists the users and the errors.
           runbook: docs/monitoring.md#alerts

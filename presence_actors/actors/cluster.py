@@ -49,6 +49,7 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.health.diagnosis import (
     end_of_run,
     restart_wait,
+    unposted_triggers,
     unread_records,
     unsaved_records,
 )
@@ -448,6 +449,11 @@ class Cluster:
         """Describe the shards that are closed because a file cannot be read, if there are any."""
         workers = seats_of(self.config, "worker")
         return unread_records(self._inspect_seats(workers, "report").values(), self.config)
+
+    def unposted(self) -> str | None:
+        """Describe the stored triggers that cannot be posted for want of a webhook, if any."""
+        workers = seats_of(self.config, "worker")
+        return unposted_triggers(self._inspect_seats(workers, "report").values())
 
     def sample_links(self) -> list[LinkSample]:
         """Return the counters of each seat's links. Raises the same errors as `ask`."""

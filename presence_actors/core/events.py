@@ -113,9 +113,8 @@ class NoticeAnswered(msgspec.Struct, frozen=True, tag=True):
     id: str
     taken: bool
     reason: str = ""
-    #: The receiver asks to pause notifications for this long or, with `is_gone`, to stop them.
+    #: The receiver asks for this pause before the next attempt at this notification.
     retry_after_ms: int = 0
-    is_gone: bool = False
     #: The start of the answer's body. It may name users, so it is for consoles and not for logs.
     text: str = ""
 

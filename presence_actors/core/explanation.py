@@ -119,7 +119,7 @@ _TEXTS: Final[dict[str, str]] = {
     Cause.ROOM_FORBIDDEN: "lost {}: the permission expired or was revoked",
     Cause.ROOMS_ENDED: "the end of the session took it out of {}",
     Cause.WEBHOOK_SENT: "webhook sent: {}",
-    Cause.WEBHOOK_DONE: "webhook accepted or given up: {}",
+    Cause.WEBHOOK_DONE: "webhook accepted: {}",
 }
 
 
@@ -140,8 +140,6 @@ class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until: WallMs | None = None
     #: Whether a worker derived this from a row of `gateway`, which has a more exact record.
     is_derived: bool = False
-    #: For `WEBHOOK_DONE` at the worker that has posted it: `accepted` or `given up`.
-    outcome: str = ""
 
 
 def describe(recorded: Recorded) -> str:
@@ -150,8 +148,6 @@ def describe(recorded: Recorded) -> str:
     >>> describe(Recorded(WallMs(0), Cause.INTENT_SET, detail="dnd"))
     'intent set to dnd'
     """
-    if recorded.outcome:
-        return f"webhook {recorded.outcome}: {recorded.detail}"
     text = _TEXTS.get(recorded.cause)
     return recorded.cause if text is None else text.format(recorded.detail)
 
@@ -569,8 +565,7 @@ def _history(standing: Standing, answered: Mapping[NodeName, SeatReport]) -> lis
                 # Replicas record the same row with the same time. A gateway's records all differ.
                 is_own = one.gateway == report.node
                 source = f"{report.node}/{index}" if is_own else one.detail
-                if (key := (one.at, one.session, source)) not in merged or one.outcome:
-                    merged[key] = one
+                merged.setdefault((one.at, one.session, source), one)
     for one in _from_rows(standing):
         merged.setdefault((one.at, one.session, one.detail), one)
     recorded = sorted(merged.values(), key=lambda one: one.at)

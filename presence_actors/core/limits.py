@@ -27,7 +27,6 @@ __all__ = [
     "CHECKED_ENTRIES_MAX",
     "CLIENT_FRAME_BYTES_MAX",
     "COMMANDS_PENDING_MAX",
-    "DEAD_NOTIFICATIONS_MAX",
     "DETAILS_DEPTH_MAX",
     "DEVICE_CHARACTERS_MAX",
     "DORMANT_MS_MAX",
@@ -67,7 +66,6 @@ __all__ = [
     "NOTIFICATION_RETRIES_IN_A_ROW_MAX",
     "NOTIFICATION_RETRY_MS_MAX",
     "NOTIFICATION_RETRY_MS_MIN",
-    "NOTIFICATION_SPAN_MS_MAX",
     "PARTS_UNACKNOWLEDGED_MAX",
     "PERMISSION_MS_MAX",
     "PERMITS_PER_TOPIC_MAX",
@@ -251,17 +249,14 @@ NOTIFICATIONS_IN_FLIGHT_MAX: Final = 500
 #: Timeout for the answer to a notification: the receiver's 15 s, and a margin for the driver.
 #: Beyond: the attempt counts as failed.
 NOTIFICATION_ANSWER_MS_MAX: Final = 20_000
-#: Delay before a failed notification is retried. It doubles from the minimum up to the maximum.
+#: Delay before a failed notification is retried. It doubles from the minimum up to the maximum,
+#: which also caps a `Retry-After`. Up to a quarter is added, which spreads the retries.
 NOTIFICATION_RETRY_MS_MIN: Final = 1_000
 NOTIFICATION_RETRY_MS_MAX: Final = 300_000
 #: Retries of one kind and namespace since the receiver last accepted such a webhook from a worker.
 #: Beyond: it counts as down, and gets one retry in this time, until it accepts any.
 NOTIFICATION_RETRIES_IN_A_ROW_MAX: Final = 500
 NOTIFICATION_PROBE_MS: Final = 500
-#: How long a notification is retried: three days. Beyond: it is given up as dead.
-NOTIFICATION_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
-#: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
-DEAD_NOTIFICATIONS_MAX: Final = 100
 #: The absence that a trigger may wait for: 30 days. It must be at least `Knobs.margin_ms`, in which
 #: a cut is noticed. Beyond: `bad_frame`.
 TRIGGER_AFTER_MS_MAX: Final = 30 * 24 * 3_600_000

@@ -361,6 +361,8 @@ class TriggerWalk(ShardWalk[TriggerQuestion, TriggerSlice]):
         super().__init__(replace(sources, awaits_clients=False), question)
         self._limit = limit
         self._triggers: list[ListedTrigger] = []
+        #: The shard of `last`. The names in the trigger of a forgotten user do not tell it.
+        self.last_shard = question.shard
 
     @property
     def last(self) -> ListedTrigger | None:
@@ -373,6 +375,7 @@ class TriggerWalk(ShardWalk[TriggerQuestion, TriggerSlice]):
 
     def _gather(self, answer: TriggerSlice) -> None:
         self._triggers += answer.triggers[: self._limit - len(self._triggers)]
+        self.last_shard = self._question.shard
 
     @property
     def _is_full(self) -> bool:

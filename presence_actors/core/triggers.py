@@ -18,6 +18,7 @@ __all__ = [
     "TriggerQuestion",
     "TriggerSlice",
     "Wait",
+    "describe_unposted",
     "describe_wait",
 ]
 
@@ -28,6 +29,7 @@ Place = tuple[str, str]
 class Wait(enum.StrEnum):
     """What an armed trigger waits for. The first that applies is named."""
 
+    WEBHOOK = "webhook"
     LEAVE = "leave"
     AFTER = "after"
     CONTACT = "contact"
@@ -38,6 +40,7 @@ class Wait(enum.StrEnum):
 
 
 _WAITS: dict[str, str] = {
+    Wait.WEBHOOK: "a start with --webhook, without which it cannot be posted",
     Wait.LEAVE: "a leave",
     Wait.AFTER: "the end of its `after`",
     Wait.CONTACT: "contact with a silent server",
@@ -53,8 +56,20 @@ def describe_wait(wait: str) -> str:
     return _WAITS.get(wait, wait)
 
 
+def describe_unposted(count: int) -> str:
+    """Return what to tell an operator of the triggers in a zone without a webhook."""
+    return (
+        f"{count:,} stored {'trigger' if count == 1 else 'triggers'} cannot be posted without a "
+        "webhook, so your backend releases nothing; they are kept: start with --webhook and "
+        "--webhook-key-file, or cancel them"
+    )
+
+
 class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
-    """An armed trigger. Without a room it waits for `offline`, without a user for an empty room."""
+    """An armed trigger. Without a room it waits for `offline`, without a user for an empty room.
+
+    One with neither is that of a forgotten user.
+    """
 
     id: str
     user: UserId | None
@@ -63,7 +78,7 @@ class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
     set_at: WallMs
     #: Where it was set, and so whose receiver gets the webhook.
     zone: str
-    #: leave, after, contact, returns, shard, sender or receiver.
+    #: webhook (its zone has none), leave, after, contact, returns, shard, sender or receiver.
     waits_for: str
     #: Why and when she left, as the webhook would say now.
     reason: str | None
@@ -73,7 +88,7 @@ class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
 class ExplainedTrigger(ListedTrigger, frozen=True, kw_only=True):
     """A trigger that is armed, or has ended lately. Then `waits_for` is empty."""
 
-    #: accepted, cancelled or given_up.
+    #: accepted or cancelled.
     outcome: str | None = None
     ended_at: WallMs | None = None
 

@@ -7,13 +7,12 @@ from typing import Literal
 
 import msgspec
 
-from presence_actors.core.ids import NodeId, NodeName, ShardId, UserId, ZoneId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
 
 __all__ = [
     "AttachedView",
     "AttachmentView",
-    "DeadNotice",
     "GatewayView",
     "HttpSessionsView",
     "NoticesView",
@@ -44,20 +43,6 @@ class PeerLag(msgspec.Struct, frozen=True):
     lag_ms: int | None
 
 
-class DeadNotice(msgspec.Struct, frozen=True, kw_only=True):
-    """A notification that no app server accepted."""
-
-    id: str
-    namespace: str
-    user: UserId
-    status: str
-    at: WallMs
-    #: Why the last attempt failed.
-    reason: str
-    #: The app's id, if it was the webhook of a trigger. `status` is then `gone`.
-    trigger: str | None = None
-
-
 class StuckTrigger(msgspec.Struct, frozen=True):
     """A trigger that has been due for `TRIGGER_STUCK_MS`."""
 
@@ -83,13 +68,13 @@ class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Users that wait for a status check or a notification.
     waiting: int
-    #: Totals of accepted notifications, failed attempts, and dead notifications.
+    #: Totals of accepted notifications, and of failed attempts.
     sent: int
     failed: int
-    dead_total: int
-    #: The most recent dead notifications.
-    dead: list[DeadNotice]
-    #: Why a notification keeps failing, or why none is sent any more; None if neither is so.
+    #: Always empty. A seat of 0.5.0 cannot decode a view without them.
+    dead_total: int = 0
+    dead: list[object] = []
+    #: Why a notification keeps failing, if one does.
     failure: str | None = None
     triggers: TriggersView = TriggersView()
 
@@ -125,6 +110,8 @@ class ReplicaView(msgspec.Struct, frozen=True):
     may_stamp: bool = True
     #: Whether the replica stays unready until a file, a peer or an operator opens the shard.
     awaits_records: bool = False
+    #: The armed triggers that cannot be posted, because the zone has no webhook.
+    unposted: int = 0
 
 
 class WorkerView(msgspec.Struct, frozen=True):

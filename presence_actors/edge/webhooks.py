@@ -14,7 +14,6 @@ import logging
 import re
 from collections.abc import Callable, Sequence
 from email.utils import parsedate_to_datetime
-from http import HTTPStatus
 from typing import Final
 
 import aiohttp
@@ -38,8 +37,6 @@ _BODY_BYTES: Final = 1_024
 _BODY_S: Final = 0.5
 _OK_FIRST, _OK_END = 200, 300
 _MS_PER_SECOND: Final = 1_000
-#: The longest pause. Otherwise one wrong `Retry-After` could stop notifications for years.
-_PAUSE_MS_MAX: Final = 24 * 3_600 * _MS_PER_SECOND
 
 
 def body_of(notify: Notify | NotifyGone) -> bytes:
@@ -163,14 +160,12 @@ class WebhookSender:
         if _is_accepted(response):
             return NoticeAnswered(notify.shard, notify.id, taken=True, reason=reason)
         pause, wall = response.headers.get("Retry-After", ""), self._clock.now().wall
-        is_gone = response.status == HTTPStatus.GONE
         return NoticeAnswered(
             notify.shard,
             notify.id,
             taken=False,
             reason=reason,
             retry_after_ms=retry_after_ms(pause, wall=wall),
-            is_gone=is_gone,
         )
 
 
@@ -199,9 +194,9 @@ def retry_after_ms(text: str, *, wall: int) -> int:
     50000
     """
     if re.fullmatch(r"[0-9]{1,9}", text.strip()):
-        return min(int(text) * _MS_PER_SECOND, _PAUSE_MS_MAX)
+        return int(text) * _MS_PER_SECOND
     try:
         at = parsedate_to_datetime(text)
     except ValueError:
         return 0
-    return min(max(0, int(at.timestamp() * _MS_PER_SECOND) - wall), _PAUSE_MS_MAX)
+    return max(0, int(at.timestamp() * _MS_PER_SECOND) - wall)

@@ -19,6 +19,9 @@ _PROGRESS: Final = "presence_actors/core/replica/webhooks/progress.py"
 _LANES: Final = "presence_actors/core/replica/lanes.py"
 _COUNTS: Final = "tests/simulation/test_trigger_progress.py"
 _SLOW_APP: Final = "tests/simulation/test_slow_receiver.py"
+_OWED: Final = "tests/simulation/test_owed_webhooks.py"
+_DELIVERY: Final = "presence_actors/core/replica/webhooks/delivery.py"
+_RETRIES: Final = "tests/unit/core/replica/webhooks/test_delivery.py"
 _CONFIRMATIONS: Final = "presence_actors/core/replica/confirmations.py"
 _SAVED: Final = "tests/simulation/test_confirmations.py"
 _SEATS: Final = "tests/simulation/test_triggers.py"
@@ -1459,7 +1462,80 @@ MUTANTS: Final = (
         _LANES,
         "if (lane := self._end(answer.id, now)) is not None and answer.taken:",
         "if answer.taken and (lane := self._end(answer.id, now)) is not None:",
-        "tests/unit/core/replica/webhooks/test_delivery.py",
+        _RETRIES,
+    ),
+    Mutant(
+        "stop retrying an owed webhook after three days",
+        _DELIVERY,
+        "        self._timers.renew(delivery.key, Instant(now + wait_ms))",
+        "        wait_ms <<= 30 * (now - delivery.began > 259_200_000)\n"
+        "        self._timers.renew(delivery.key, Instant(now + wait_ms))",
+        _OWED,
+        "four_days",
+    ),
+    Mutant(
+        "hold an owed webhook back for as long as Retry-After says",
+        _DELIVERY,
+        "min(max(backoff_ms, asked_ms), NOTIFICATION_RETRY_MS_MAX)",
+        "max(min(backoff_ms, NOTIFICATION_RETRY_MS_MAX), asked_ms)",
+        _RETRIES,
+        "retry_after",
+    ),
+    Mutant(
+        "let newly failing users starve an owed webhook",
+        _LANES,
+        "self._takes_oldest = not self._takes_oldest",
+        "self._takes_oldest = False",
+        _RETRIES,
+        "starve",
+    ),
+    Mutant(
+        "leave a webhook that is no longer owed in its lane",
+        _LANES,
+        "            lane.retries.discard(waiter)\n",
+        "",
+        _RETRIES,
+        "leaves_nothing",
+    ),
+    Mutant(
+        "take a trigger that was given up as no longer owed",
+        "presence_actors/core/shared/triggers.py",
+        " or trigger_in(record).outcome == _GIVEN_UP",
+        "",
+        _OWED,
+        "earlier_release",
+    ),
+    Mutant(
+        "erase an owed trigger with its user",
+        _REPLICA,
+        "self._writer.write_urgent(self.erasure.take_nameless(self._context.now))",
+        "self.erasure.take_nameless(self._context.now)",
+        _OWED,
+        "fire_once",
+    ),
+    Mutant(
+        "delete an owed trigger from a file that lacks the nameless one",
+        "presence_actors/core/replica/disk_writer.py",
+        "[] if room else erasure.replacing_dropped()",
+        "[]",
+        _OWED,
+        "two_saves",
+    ),
+    Mutant(
+        "restore no owed trigger of a forgotten user",
+        "presence_actors/core/replica/records/durable.py",
+        "        written += newer_records(self._durable, self._nameless_for(records))\n",
+        "",
+        _OWED,
+        "restore",
+    ),
+    Mutant(
+        "post the owed trigger of a forgotten user in every zone",
+        "presence_actors/core/replica/webhooks/nameless.py",
+        "self.armed[key].value.zone not in self._others and ",
+        "",
+        _OWED,
+        "in_its_zone",
     ),
     Mutant(
         "restart the time of each unconfirmed room with every page",

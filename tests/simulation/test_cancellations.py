@@ -68,8 +68,10 @@ def test_a_trigger_that_has_fired_is_ended_by_no_call(club) -> None:
     assert (cancel(club, made=club.now.wall - 50), cancel(club)) == (False, False)
 
 
-def test_a_trigger_of_a_forgotten_user_is_ended_by_no_call(club) -> None:
+def test_a_trigger_of_a_forgotten_user_has_fired_and_is_ended_by_no_call(club) -> None:
     club.call(Forget("ann"))
+    assert club.run_until(lambda: bool(club.posts), 2 * S)
+    club.run(200)
     assert cancel(club) is False
 
 

@@ -48,7 +48,8 @@ def test_a_waiting_trigger_is_not_posted_once_it_is_untrue(machines, count) -> N
     tabs[1].ask(Bye())
     left_ms = club.elapsed_ms
     club.run(count // AT_ONCE * HANDLER_MS + AFTER_MS)
-    assert sorted(one.notify.user for one in club.posts) == sorted([*waiting, visitor.user])
+    posted = sorted(one.notify.user or one.notify.reason for one in club.posts)
+    assert posted == sorted([*waiting, visitor.user, "erased"])
     (hers,) = (one for one in club.posts if one.notify.user == visitor.user)
     assert (hers.at_ms >= left_ms + AFTER_MS, hers.notify.reason) == (True, "left")
 

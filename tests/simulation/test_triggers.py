@@ -171,7 +171,7 @@ def test_a_tenant_sees_neither_the_users_nor_the_triggers_of_another() -> None:
 
 
 @pytest.mark.slow
-def test_forgetting_erases_her_triggers_and_empties_her_room() -> None:
+def test_forgetting_fires_her_triggers_and_empties_her_room() -> None:
     club = one_node()
     for fields in ({}, {"room": None}, {"user": None}):
         club.grant(**fields)
@@ -179,7 +179,8 @@ def test_forgetting_erases_her_triggers_and_empties_her_room() -> None:
     for user in PLAYERS:
         club.act("a/g0", Forget(user))
     club.run(30 * S)
-    assert [one.notify.user for one in club.posts] == [None] * len(PLAYERS)
+    assert [one.notify.user for one in club.posts] == [None] * 3 * len(PLAYERS)
+    assert [one.notify.room for one in club.posts].count(None) == 2 * len(PLAYERS)
     assert {row.key[1] for row in club.stored(("trigger/", "progress/"))}.isdisjoint(PLAYERS)
 
 

@@ -27,7 +27,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TRIGGER_STUCK_MS
-from presence_actors.core.triggers import describe_wait
+from presence_actors.core.triggers import describe_unposted, describe_wait
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo
 
@@ -40,6 +40,7 @@ __all__ = [
     "notes_of",
     "restart_wait",
     "seconds",
+    "unposted_triggers",
     "unread_records",
     "unsaved_records",
     "utc_text",
@@ -61,7 +62,6 @@ _CHECK_KEY: Final = (
 _WEBHOOK_REMEDIES: Final = {
     "status 401": _CHECK_KEY,
     "status 403": _CHECK_KEY,
-    "status 410": "that answer stops them for good: mend the receiver, and restart the service",
 }
 
 
@@ -549,7 +549,9 @@ class _Rules:
             yield Trouble(TroubleKind.WEBHOOKS, self._survey.zone, text)
 
     def triggers(self) -> Iterator[Trouble]:
-        """Report the triggers that have long been due, and name some with what they wait for."""
+        """Report the triggers that cannot be posted, or have long been due, and name some."""
+        if (text := unposted_triggers(self._survey.answers().values())) is not None:
+            yield Trouble(TroubleKind.TRIGGERS, self._survey.zone, text)
         views = (one.notices for view in self._workers.values() for one in view.replicas)
         shards = [one.triggers for one in views if one]
         if stuck := sum(one.stuck for one in shards):
@@ -677,6 +679,13 @@ def restart_wait(inspections: Iterable[Inspection | None]) -> str | None:
         f"waiting until {_local_time(until)} for the clients from before the restart; "
         "meanwhile absent users are unknown, not offline"
     )
+
+
+def unposted_triggers(inspections: Iterable[Inspection | None]) -> str | None:
+    """Describe the stored triggers of a zone without a webhook, if it has any."""
+    views = (one.view for one in inspections if one and isinstance(one.view, WorkerView))
+    counts = {one.shard: one.unposted for view in views for one in view.replicas if one.unposted}
+    return describe_unposted(sum(counts.values())) if counts else None
 
 
 def unread_records(inspections: Iterable[Inspection | None], config: ClusterConfig) -> str | None:

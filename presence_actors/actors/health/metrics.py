@@ -93,14 +93,14 @@ METRICS: Final = {
     "storage_failing": "Whether the worker cannot save to its file.",
     "storage_size_bytes": "Size of the worker's file, with its log.",
     "storage_free_bytes": "Free space in the worker's data folder.",
-    "webhooks_total": "Webhooks that were `delivered` or `abandoned`, and attempts that `failed`.",
+    "webhooks_total": "Webhooks that were `delivered`, and attempts that `failed`.",
     "triggers": "Triggers of the shards that the worker posts for. The states `armed`, `due` and "
     "`stuck` each include the next.",
     "triggers_fired_total": "Webhooks of triggers that were accepted.",
 }
 
 _BOUNDS: Final = (*(floatToGoString(bound / 1_000) for bound in BOUNDS_MS), "+Inf")  # type: ignore[no-untyped-call]
-_WEBHOOK_OUTCOMES: Final = ("delivered", "failed", "abandoned")
+_WEBHOOK_OUTCOMES: Final = ("delivered", "failed")
 
 
 class Reading(NamedTuple):

@@ -392,7 +392,7 @@ def _has_counted(replica: ReplicaView) -> bool:
 def _counters(replica: ReplicaView) -> Counter[str]:
     counters = Counter(deltas_refused=replica.deltas_refused)
     if (notices := replica.notices) is not None:
-        counters.update(delivered=notices.sent, failed=notices.failed, abandoned=notices.dead_total)
+        counters.update(delivered=notices.sent, failed=notices.failed)
         counters.update(triggers_fired=notices.triggers.fired)
     return counters
 

@@ -47,7 +47,6 @@ __all__ = [
 _REF_CHARACTERS: Final = 6
 _OUTCOMES: Final[dict[str, str]] = {
     Outcome.ACCEPTED: "fired; the backend accepted it",
-    Outcome.GIVEN_UP: "fired; given up without an acceptance",
 }
 
 

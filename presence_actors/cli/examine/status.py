@@ -123,7 +123,7 @@ def doctor(
 
 
 def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
-    """Show how many webhooks are waiting, delivered, failed and abandoned."""
+    """Show how many webhooks are waiting, delivered and failed."""
     from presence_actors.cli.examine.survey_client import find_survey
     from presence_actors.cli.examine.tables import webhook_counts, webhook_tables_of
 

@@ -1,6 +1,5 @@
 """Builds the tables of `presence status` and `presence webhooks`."""
 
-import datetime as dt
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
@@ -10,10 +9,9 @@ from rich.text import Text
 from presence_actors.actors.directory import Inspection, seat_of
 from presence_actors.actors.health.diagnosis import utc_text
 from presence_actors.actors.health.survey import Survey
-from presence_actors.cli.output import clean
 from presence_actors.cli.output import table as _table
 from presence_actors.core.ids import ZoneId, short_name, zone_of
-from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerView, zone_lags
+from presence_actors.core.views import GatewayView, PeerLag, WorkerView, zone_lags
 
 
 def verdict_of(survey: Survey, troubles: int) -> Text:
@@ -197,20 +195,17 @@ class WorkerCounts(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int
     sent: int
     failed: int
-    dead: int
 
 
 class WebhookCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """The webhook counters of all workers, and the abandoned notifications, oldest first."""
+    """The webhook counters of all workers."""
 
     workers: list[WorkerCounts]
-    dead: list[DeadNotice]
 
 
 def webhook_counts(inspections: Mapping[str, Inspection | None]) -> WebhookCounts:
     """Collect the webhook counters of the workers that responded."""
     counts: list[WorkerCounts] = []
-    dead: list[DeadNotice] = []
     for name, inspection in inspections.items():
         if inspection is None or not isinstance(inspection.view, WorkerView):
             continue
@@ -221,31 +216,19 @@ def webhook_counts(inspections: Mapping[str, Inspection | None]) -> WebhookCount
                 waiting=sum(view.waiting for view in views),
                 sent=sum(view.sent for view in views),
                 failed=sum(view.failed for view in views),
-                dead=sum(view.dead_total for view in views),
             )
         )
-        dead += [notification for view in views for notification in view.dead]
-    return WebhookCounts(workers=counts, dead=sorted(dead, key=lambda one: (one.at, one.id)))
+    return WebhookCounts(workers=counts)
 
 
 def webhook_tables_of(inspections: Mapping[str, Inspection | None]) -> list[Table]:
     """Return `webhook_counts` as tables."""
     counts = webhook_counts(inspections)
-    workers = _table("webhooks", "worker", "waiting", "delivered", "failed attempts", "dead")
+    workers = _table("webhooks", "worker", "waiting", "delivered", "failed attempts")
     for one in counts.workers:
-        numbers = (one.waiting, one.sent, one.failed, one.dead)
+        numbers = (one.waiting, one.sent, one.failed)
         workers.add_row(one.worker, *map(str, numbers))
-    dead = _table("dead", "when", "user", "status", "why", "id")
-    for notification in counts.dead:
-        when = dt.datetime.fromtimestamp(notification.at / 1_000, dt.UTC)
-        dead.add_row(
-            f"{when:%Y-%m-%d %H:%M:%S}",
-            clean(f"{notification.namespace}/{notification.user}"),
-            clean(f"{notification.status} {notification.trigger or ''}".rstrip()),
-            clean(notification.reason),
-            notification.id,
-        )
-    return [workers, dead] if counts.dead else [workers]
+    return [workers]
 
 
 def _links(inspections: Mapping[str, Inspection | None]) -> Table:

@@ -222,6 +222,8 @@ def _print_started(cluster: "Cluster", *, waited: bool) -> None:
     verdict = judge_racks([*racks.values()], config.knobs.lease_ms)
     if waited and verdict.warning:  # Otherwise some machines may not have reported yet.
         warn(f"warning: {verdict.warning}")
+    if waited and not config.webhook and (unposted := cluster.unposted()):
+        warn(f"warning: {unposted}")
     if waited and (wait := cluster.restart_wait()):
         say(wait)
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")

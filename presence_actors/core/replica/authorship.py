@@ -51,12 +51,13 @@ from presence_actors.core.shared.rules import (
     ends_at,
     is_activity,
     is_marker,
+    is_nameless,
     is_progress,
     is_rule,
     is_trigger,
     marker_in,
 )
-from presence_actors.core.shared.triggers import absence_in, trigger_in
+from presence_actors.core.shared.triggers import absence_in, nameless_in, trigger_in
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -294,6 +295,8 @@ def is_readable(which: int, row: Row) -> bool:
             activities_in([row], WallMs(0))
         elif is_trigger(row):
             trigger_in(row)
+        elif is_nameless(row):
+            nameless_in(row)
         elif is_progress(row):
             absence_in(row)
         elif is_rule(row):

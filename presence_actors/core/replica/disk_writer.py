@@ -241,13 +241,17 @@ class DiskWriter:
                 limit=room,
                 with_sessions=is_whole,
             )
-            if dropped := self._replicas[shard].erasure.dropped.copy():
-                one = msgspec.structs.replace(one, dropped=dropped)
+            room -= len(one.records)
+            erasure = self._replicas[shard].erasure
+            if dropped := erasure.dropped.copy():
+                # A full save leaves records for the next, but must not lose an erased trigger.
+                ahead = [] if room else erasure.replacing_dropped()
+                records = [*{row.key: row for row in (*one.records, *ahead)}.values()]
+                one = msgspec.structs.replace(one, records=records, dropped=dropped)
                 self._deleting[shard] = len(dropped)
             changes.append(one)
             if shard in self._awaited:
                 self._begin_confirming(shard, self._saving[shard])
-            room -= len(one.records)
             if not room:
                 self._next_whole = now.instant
                 break

@@ -5,18 +5,17 @@ waits here is only a key. When its turn comes, its replica decides what to post,
 
 * Each kind of webhook and each namespace has a *lane* with a few places for requests. So a handler
   that hangs for one tenant, or for statuses, holds up no others.
-* A webhook that waits for its retry holds no place. Retries leave half of a lane to first attempts,
-  and those with the fewest attempts go first. So a receiver that refuses some users delays no
-  others.
+* A webhook that waits for its retry holds no place. Retries take turns with first attempts, and
+  leave them half of a lane. So a receiver that refuses some users delays no others.
+* Every second retry is one with the fewest attempts, so that a brief failure is soon made good. The
+  others go in the order in which they fell due, so that no number of failing users starves one.
 * A lane in which nothing is accepted gets few retries. First attempts go on, since they are no more
   than the receiver gets while it is well.
-* The receiver can pause all lanes, or say that it is gone for good.
 """
 
 from __future__ import annotations
 
 import enum
-import heapq
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -30,7 +29,6 @@ from presence_actors.core.limits import (
     NOTIFICATION_ANSWER_MS_MAX,
     NOTIFICATION_PROBE_MS,
     NOTIFICATION_RETRIES_IN_A_ROW_MAX,
-    NOTIFICATION_SPAN_MS_MAX,
     NOTIFICATIONS_IN_FLIGHT_MAX,
     NOTIFICATIONS_PER_LANE_MAX,
 )
@@ -40,6 +38,8 @@ __all__ = ["Kind", "Lanes", "Waiter"]
 
 #: The turns of one event. Many in a row may find that there is nothing to post.
 _STEP: Final = 200
+#: Retries after this many attempts or more rank alike.
+_RANK_MAX: Final = 16
 
 
 class Kind(enum.IntEnum):
@@ -47,6 +47,8 @@ class Kind(enum.IntEnum):
 
     STATUS = enum.auto()
     TRIGGER = enum.auto()
+    #: The trigger of a forgotten user.
+    NAMELESS = enum.auto()
 
 
 _LaneName = tuple[Kind, str]
@@ -65,14 +67,45 @@ class Waiter(NamedTuple):
         return self.kind, self.key[0].partition("/")[0]
 
 
+class _Retries:
+    """The webhooks of one lane whose backoff is over."""
+
+    def __init__(self) -> None:
+        #: {waiter: its rank}, and the waiters of each rank. All are in the order of their arrival.
+        self._ranks: OrderedDict[Waiter, int] = OrderedDict()
+        self._by_rank: dict[int, OrderedDict[Waiter, None]] = {}
+        self._takes_oldest = True
+
+    def __bool__(self) -> bool:
+        return bool(self._ranks)
+
+    def add(self, waiter: Waiter, attempts: int) -> None:
+        self.discard(waiter)
+        rank = self._ranks[waiter] = min(attempts, _RANK_MAX)
+        self._by_rank.setdefault(rank, OrderedDict())[waiter] = None
+
+    def discard(self, waiter: Waiter) -> None:
+        if (rank := self._ranks.pop(waiter, None)) is not None:
+            del self._by_rank[rank][waiter]
+            if not self._by_rank[rank]:
+                del self._by_rank[rank]
+
+    def take(self) -> Waiter:
+        self._takes_oldest = not self._takes_oldest
+        waiters = self._ranks if self._takes_oldest else self._by_rank[min(self._by_rank)]
+        self.discard(waiter := next(iter(waiters)))
+        return waiter
+
+
 @dataclass(slots=True)
 class _Lane:
     #: The requests that are under way, and how many of them are retries.
     under_way: int = 0
     retrying: int = 0
-    #: The first attempts in their order, and a heap of the retries with their earlier attempts.
+    #: The first attempts in their order, the retries, and which of them had the last turn.
     line: OrderedDict[Waiter, None] = field(default_factory=OrderedDict)
-    retries: list[tuple[int, Waiter]] = field(default_factory=list)
+    retries: _Retries = field(default_factory=_Retries)
+    was_retry: bool = False
     #: The retries since the last acceptance, and when the last was made.
     in_a_row: int = 0
     retried_at: int = 0
@@ -90,34 +123,27 @@ class Lanes:
         self._requests: dict[str, tuple[_LaneName, bool, Notify | NotifyGone]] = {}
         self._timeouts: LeaseTable[str] = LeaseTable()
         self._started: list[Notify | NotifyGone] = []
-        #: The end of a pause that the receiver has requested.
-        self._paused_until = Instant(0)
-        #: The answer with which the receiver has said that it is gone for good.
-        self.why_gone: str | None = None
 
     # For a replica.
 
-    def claim(self, waiter: Waiter, now: Instant) -> bool:
+    def claim(self, waiter: Waiter) -> bool:
         """Return whether a first attempt may start now. Otherwise it gets a turn later."""
-        name = waiter.lane
-        lane = self._lanes.get(name)
-        is_open = now >= self._paused_until and self.why_gone is None
-        if is_open and (lane is None or self._has_place(lane)):
+        lane = self._lanes.get(waiter.lane)
+        if lane is None or self._has_place(lane):
             return True
-        self._lane(name).line[waiter] = None
-        if not is_open:
-            self._due.renew(name, self._paused_until)
+        lane.line[waiter] = None
         return False
 
     def queue_retry(self, waiter: Waiter, attempts: int, now: Instant) -> None:
         """Give a webhook whose backoff is over a turn."""
-        heapq.heappush(self._lane(waiter.lane).retries, (attempts, waiter))
+        self._lane(waiter.lane).retries.add(waiter, attempts)
         self._due.renew(waiter.lane, now)
 
     def withdraw(self, waiter: Waiter) -> None:
-        """Take a first attempt out of its line, if it is there."""
+        """Give a webhook no turn, if it waits for one."""
         if (lane := self._lanes.get(waiter.lane)) is not None:
             lane.line.pop(waiter, None)
+            lane.retries.discard(waiter)
 
     def start(
         self, waiter: Waiter, notify: Notify | NotifyGone, now: Instant, *, is_retry: bool
@@ -147,12 +173,7 @@ class Lanes:
         return 2 * (under_way - 1) <= NOTIFICATIONS_PER_LANE_MAX
 
     def note_answer(self, answer: NoticeAnswered, now: Instant) -> None:
-        """Free the place of a request, and record what the receiver asks for."""
-        if answer.is_gone:
-            self.why_gone = answer.reason
-        if answer.retry_after_ms:
-            span_ms = min(answer.retry_after_ms, NOTIFICATION_SPAN_MS_MAX)
-            self._paused_until = max(self._paused_until, Instant(now + span_ms))
+        """Free the place of a request."""
         if (lane := self._end(answer.id, now)) is not None and answer.taken:
             lane.in_a_row = 0
 
@@ -213,22 +234,15 @@ class Lanes:
         return lane.retried_at + is_down * NOTIFICATION_PROBE_MS
 
     def _next_turn(self, lane: _Lane) -> Instant | None:
-        """Return when somebody in the lane has a turn, unless that needs an answer.
-
-        If the receiver is gone, only retries get one, in which their replicas abandon them.
-        """
-        due = 0 if lane.line and self.why_gone is None else self._retry_at(lane)
-        if due is None or not self._has_place(lane):
-            return None
-        return Instant(max(due, self._paused_until))
+        """Return when somebody in the lane has a turn, unless that needs an answer."""
+        due = 0 if lane.line else self._retry_at(lane)
+        return Instant(due) if due is not None and self._has_place(lane) else None
 
     def _take_next(self, lane: _Lane, now: Instant) -> Waiter | None:
         """Remove and return the waiter whose turn it is, if any."""
         if (due := self._next_turn(lane)) is None or now < due:
             return None
         retry_at = self._retry_at(lane)
-        has_firsts = bool(lane.line) and self.why_gone is None
         may_retry = retry_at is not None and retry_at <= now
-        if may_retry and (2 * lane.retrying < lane.under_way or not has_firsts):
-            return heapq.heappop(lane.retries)[1]
-        return lane.line.popitem(last=False)[0]
+        lane.was_retry = may_retry and not (lane.was_retry and lane.line)
+        return lane.retries.take() if lane.was_retry else lane.line.popitem(last=False)[0]

@@ -131,7 +131,7 @@ class ReplicaMachine:
         attached = self._attached = AttachedGateways(knobs)
 
         self._writer = Writer(context, records, gossip, attached, liveness, history)
-        self.triggers = None if records.webhooks is None else records.webhooks.triggers
+        self.triggers = records.triggers
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
         self.confirmations = Confirmations(context, gossip, self._receiver)
         self._orders = TriggerOrders(context, records, self._writer, self.confirmations)
@@ -206,6 +206,7 @@ class ReplicaMachine:
             notices=None if webhooks is None else webhooks.inspect(),
             may_stamp=self.may_stamp(self._context.now),
             awaits_records=self.awaits_records,
+            unposted=self.triggers.count_unposted(),
         )
 
     # Events.
@@ -263,6 +264,7 @@ class ReplicaMachine:
         self._store.track_only([*gossip.known(), *gossip.unmet()])
         self.departure.note_successors(membership.staying if mine in membership.retiring else ())
         self._reachability.note_cluster(event, membership)
+        self.triggers.note_cluster(event)
         if self._records.webhooks is not None:
             self._records.webhooks.note_cluster(event)
 
@@ -456,6 +458,7 @@ class ReplicaMachine:
     def _erase(self) -> None:
         """Take the next step of an erasure, and write the receipt of a finished one."""
         self._writer.end(self.erasure.sweep(self._context.now), LeaveReason.ERASED)
+        self._writer.write_urgent(self.erasure.take_nameless(self._context.now))
         self._writer.write_urgent(self.erasure.take_receipts(self._context.now))
 
     def _keep_progress(self) -> None:
@@ -472,7 +475,7 @@ class ReplicaMachine:
         is_sender = self._gossip.is_zone_leader(now) and not self._liveness.is_left_behind
         # No sweep runs right after a stall, so the reach may lack a silence that began meanwhile.
         is_current = self.lag_ms < context.knobs.unreachable_after_ms + context.knobs.stall_ms
-        is_behind = self.progress.armed and (
+        is_behind = (self.progress.armed or self.progress.nameless.armed) and (
             self._stall_guard.is_active(now.instant) or self._gossip.awaits_records(now)
         )
         # Without the record of an acceptance, a check in this tick would send that status again.

@@ -106,15 +106,10 @@ class RowHistory:
             )
 
     def _of_webhook(self, row: Row, notified: NotifiedValue) -> Recorded:
-        """Return the transition for a webhook's record. Only its writer knows how it has ended."""
-        at, number = WallMs(stamp_wall(row.stamp)), epoch_resume(row.epoch)
-        detail, outcome = f"{notified.status}, number {number}", ""
-        if notified.state != ACCEPTED:
-            return Recorded(at, Cause.WEBHOOK_SENT, detail=detail)
-        if row.origin == str(self._node):
-            has_failed = self.webhooks.has_failed(row.key[0].partition("/")[0], row.key[1], number)
-            outcome = "given up" if has_failed else "accepted"
-        return Recorded(at, Cause.WEBHOOK_DONE, detail=detail, outcome=outcome)
+        """Return the transition for a webhook's record."""
+        cause = Cause.WEBHOOK_DONE if notified.state == ACCEPTED else Cause.WEBHOOK_SENT
+        detail = f"{notified.status}, number {epoch_resume(row.epoch)}"
+        return Recorded(WallMs(stamp_wall(row.stamp)), cause, detail=detail)
 
     def _note_entry(self, row: Row, previous: Row | None, now: Now) -> None:
         """Record how a row differs from the live version that it replaces, if any."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crdt import Row
+from crdt import Key, Row
 from presence_actors.core.ids import zone_of
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TRIGGERS_PER_SHARD_MAX, TRIGGERS_PER_TARGET_MAX
 from presence_actors.core.messages import TriggerOrder, Verdict
 from presence_actors.core.replica.confirmations import Confirmations
@@ -15,7 +16,15 @@ from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.replica.records.durable import DurableRecords
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.rules import changed_at, is_on
-from presence_actors.core.shared.triggers import Outcome, TriggerValue, armed, ended, trigger_in
+from presence_actors.core.shared.triggers import (
+    Outcome,
+    TriggerValue,
+    armed,
+    ended,
+    nameless,
+    nameless_key,
+    trigger_in,
+)
 from presence_actors.core.vocabulary import ErrorCode
 
 __all__ = ["TriggerOrders"]
@@ -56,22 +65,29 @@ class TriggerOrders:
             record = self._record_for(order)
             answer = Verdict(order.request, ended=self._ends_one(order, record))
             if record is not None:
+                self._records.erasure.make_room([record], self._context.now)
                 self._writer.write_urgent([record])
             self._confirmations.hold(answer, attachment.gather_answer)
 
     def _refusal(self, order: TriggerOrder) -> tuple[ErrorCode, str] | None:
-        if (webhooks := self._records.webhooks) is None:
+        if self._records.webhooks is None and not (order.cancels and self._is_armed(order.key)):
             return ErrorCode.BAD_FRAME, _NO_WEBHOOK.format(zone_of(self._context.node))
-        alike, in_shard = (0, 0) if order.cancels else webhooks.triggers.count_of(order.key)
+        alike, in_shard = (0, 0) if order.cancels else self._records.triggers.count_of(order.key)
         if alike >= TRIGGERS_PER_TARGET_MAX:
             return ErrorCode.TOO_MANY, _TARGET_FULL
         return (ErrorCode.TOO_MANY, _SHARD_FULL) if in_shard >= TRIGGERS_PER_SHARD_MAX else None
 
+    def _is_armed(self, key: Key) -> bool:
+        durable = self._context.store.durable
+        return is_on(durable.get(key)) or is_on(durable.get(nameless_key(key)))
+
     def _ends_one(self, order: TriggerOrder, record: Row | None) -> bool:
         """Return whether an order ends an armed trigger by `record`, or its first copy did."""
         stored = self._context.store.durable.get(order.key)
-        if not order.cancels or stored is None or self._records.erasure.markers.erases(stored):
+        if not order.cancels:
             return False
+        if stored is None or self._records.erasure.markers.erases(stored):
+            return record is not None and self._is_armed(order.key)
         if is_on(stored):
             return record is not None
         value = trigger_in(stored)
@@ -85,24 +101,29 @@ class TriggerOrders:
         """Return the record to write, if any. A repeat leaves what has changed since."""
         markers, stored = self._records.erasure.markers, self._context.store.durable.get(order.key)
         stored = None if stored is None or markers.erases(stored) else stored
-        forgotten_at = markers.latest_of(order.key) or 0
-        if order.is_repeat and max(forgotten_at, changed_at(stored) if stored else 0) > order.at:
+        forgotten_at = markers.latest_of(order.key) or WallMs(0)
+        if order.is_repeat and stored is not None and changed_at(stored) > order.at:
             return None
         current = stored if is_on(stored) else None
-        if order.cancels and current is None and (stored or forgotten_at):
-            return None
-        # Other gateways have dated the record and the marker, by clocks that may be ahead.
-        at = max(order.at, forgotten_at + 1, (stored.epoch >> 1) + 1 if stored else 0)
         value = TriggerValue(
             set_at=order.at if current is None else trigger_in(current).set_at,
             after_ms=order.after_ms,
             zone=zone_of(self._context.node),
         )
-        if not order.cancels:
-            return armed(order.key, at, value)
-        # Even without a record here, since the other side of a cut may have one.
-        return ended(
-            armed(order.key, at, trigger_in(current) if current else value),
-            Outcome.CANCELLED,
-            order.at,
-        )
+        if order.is_repeat and forgotten_at > order.at:
+            # The first copy may never have come, and the caller counts on the trigger all the same.
+            return nameless(_ordered(order, order.at, value), forgotten_at)
+        if order.cancels and current is None and forgotten_at:
+            return nameless(_ordered(order, forgotten_at + 1, value), forgotten_at)
+        if order.cancels and current is None and stored:
+            return None
+        # Other gateways have dated the record and the marker, by clocks that may be ahead.
+        at = max(order.at, forgotten_at + 1, (stored.epoch >> 1) + 1 if stored else 0)
+        # Even a cancellation without a record here, since the other side of a cut may have one.
+        return _ordered(order, at, trigger_in(current) if current and order.cancels else value)
+
+
+def _ordered(order: TriggerOrder, at: int, value: TriggerValue) -> Row:
+    """Return the record for an order, which ranks by the time `at`."""
+    record = armed(order.key, at, value)
+    return ended(record, Outcome.CANCELLED, order.at) if order.cancels else record

@@ -49,11 +49,6 @@ class WebhookLog:
         store = self._notable if webhook.is_notable else self._plain
         store.add(namespace, user, notify.id, webhook, since=notify.at)
 
-    def has_failed(self, namespace: str, user: str, number: int) -> bool:
-        """Return whether the last attempt at the user's webhook with this number has failed."""
-        notable = self._notable.of_user(namespace, user)
-        return any(webhook.number == number and not webhook.accepted for webhook in notable)
-
     def erase_forgotten(self, namespace: str) -> None:
         """Drop the webhooks about the forgotten users of a namespace."""
         self._plain.erase_forgotten(namespace)

@@ -34,6 +34,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.attempts import Latest, LatestQuestion
 from presence_actors.core.detours import Detours
 from presence_actors.core.effects import (
+    Report,
     RestoreResult,
     Send,
     WorkerEffect,
@@ -99,7 +100,7 @@ from presence_actors.core.shared.placement import Progress, layout_of, members_o
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.returns import WorkerReturns
-from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
+from presence_actors.core.triggers import TriggerQuestion, TriggerSlice, describe_unposted
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]
@@ -133,6 +134,8 @@ class WorkerMachine:
         self._replication = replicas
         #: Whether webhooks are enabled.
         self._notifies = speaks
+        #: Without them, the operator is told once how many triggers are stored.
+        self._must_count_triggers = not speaks
         self._knobs = knobs
         #: An operator's start vouches for the files, even if the worker has to sync first.
         self._first, self._is_vouched_for = first and not joins, first
@@ -242,7 +245,7 @@ class WorkerMachine:
 
     def report_on(self, topic: Topic, _now: Now) -> SeatReport:
         """Return what this worker has recorded of the user with this topic, and her triggers."""
-        followed = filter(None, (one.triggers for one in self._replicas.values()))
+        followed = (one.triggers for one in self._replicas.values())
         triggers = [found for one in followed for found in one.explain(topic)]
         return msgspec.structs.replace(self._history.report(topic), triggers=triggers)
 
@@ -251,11 +254,9 @@ class WorkerMachine:
         return Latest(webhooks=self._history.webhooks.latest(question), has_receiver=self._notifies)
 
     def triggers(self, question: TriggerQuestion) -> TriggerSlice:
-        """Return a slice of a shard's armed triggers. A zone without a webhook has none."""
+        """Return a slice of a shard's armed triggers."""
         replica = self._replicas.get(question.shard)
-        if replica is None or replica.triggers is None:
-            return TriggerSlice(is_synced=replica is not None)
-        return replica.triggers.scan(question)
+        return TriggerSlice(is_synced=False) if replica is None else replica.triggers.scan(question)
 
     def online(self, question: SliceQuestion, now: Now) -> Slice:
         """Return a slice of a shard's users that have a session."""
@@ -333,6 +334,17 @@ class WorkerMachine:
             replica.write_webhook_records()
             self._wake(shard)
         batch.take(self._lanes.take_started())
+
+    def _report_unposted(self) -> list[Report]:
+        """Tell the operator once of stored triggers that no webhook will get."""
+        replicas = self._replicas.values()
+        if not self._must_count_triggers or self._unstarted:
+            return []
+        if not all(one.is_ready and one.progress.is_read for one in replicas):
+            return []
+        self._must_count_triggers = not replicas
+        count = sum(one.triggers.count_unposted() for one in replicas)
+        return [Report("TriggersUnposted", self._node, describe_unposted(count))] if count else []
 
     def _on_disk(self, event: DiskEvent) -> None:
         disk, now = self._disk, self._now
@@ -540,6 +552,7 @@ class WorkerMachine:
                 disk.forward_misplaced(replica, progress.take_misplaced(), now)
         if self._notifies:
             self._give_turns(batch)
+        batch.take(self._report_unposted())
         batch.take(self._streams.take_segments(now.instant))
         for gateway, beat in () if self._unstarted else beats:
             batch.take([Send(name_of(gateway), [self._beat_ack(gateway, None, beat)])])

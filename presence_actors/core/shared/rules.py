@@ -17,6 +17,7 @@ kind                   in the topic of    meaning
                                           (`core.replica.records.erasure`)
 ``activity/NAME``      the user           An app server has set or cleared an activity
 ``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
+``nameless/HASH``      `ALL`              What is left of the trigger of a forgotten user
 ``progress/ROOM``      a user, or `ALL`   Since when and how the user of triggers is gone
 =====================  =================  ==================================================
 
@@ -86,6 +87,7 @@ __all__ = [
     "HIDDEN_FROM",
     "HIDES",
     "LAST_SEEN_PRIVATE",
+    "NAMELESS",
     "PROGRESS",
     "REVOKED",
     "REVOKED_ID",
@@ -106,6 +108,7 @@ __all__ = [
     "holder_of",
     "is_activity",
     "is_marker",
+    "is_nameless",
     "is_on",
     "is_progress",
     "is_revocation",
@@ -135,6 +138,7 @@ FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
 ACTIVITY: Final = "activity/"
 TRIGGER: Final = "trigger/"
+NAMELESS: Final = "nameless/"
 PROGRESS: Final = "progress/"
 #: Stands for all users of a namespace. No user id has a control character.
 ALL: Final = UserId("\x1f")
@@ -179,6 +183,11 @@ def is_revocation(row: Row) -> bool:
 def is_trigger(row: Row) -> bool:
     """Return whether a durable record is a trigger, armed or ended."""
     return row.key[2].startswith(TRIGGER)
+
+
+def is_nameless(row: Row) -> bool:
+    """Return whether a durable record stands for the trigger of a forgotten user."""
+    return row.key[2].startswith(NAMELESS)
 
 
 def is_progress(row: Row) -> bool:

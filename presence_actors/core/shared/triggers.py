@@ -10,12 +10,18 @@ The triggers of one user and room share a record of *progress*, of the kind `pro
 same shard. It says that she is there, or since when and how she is gone. Its epoch is twice the
 time of that event, plus one. It is a record of its own, so that no progress can outrank the end of
 a trigger.
+
+In the place of an erased trigger comes a *nameless* one, of the kind `nameless/HASH`, with the same
+epoch. It has the app's id until it ends, and never the user or the room, whose name may be hers. It
+depends on no rows, so any shard that has it may post it. An ended trigger leaves one too, which
+outranks what another replica makes of an older, armed copy.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from itertools import filterfalse
 from typing import Final
 
@@ -24,22 +30,37 @@ import msgspec
 from crdt import Key, Origin, Row, Stamp
 from presence_actors.core.ids import Topic, UserId, is_worker, keeps_progress
 from presence_actors.core.instants import WallMs
-from presence_actors.core.shared.rules import ALL, PROGRESS, TRIGGER, is_progress, made_by, rule_key
+from presence_actors.core.shared.rules import (
+    ALL,
+    NAMELESS,
+    PROGRESS,
+    TRIGGER,
+    is_on,
+    is_progress,
+    made_by,
+    rule_key,
+)
 from presence_actors.core.stored import StoredShard
 
 __all__ = [
     "Absence",
+    "NamelessValue",
     "Outcome",
     "TriggerValue",
     "absence_in",
     "armed",
     "ended",
     "home_of",
+    "is_owed",
     "last_contact_in",
+    "nameless",
+    "nameless_in",
+    "nameless_key",
     "names_in",
     "progress_in_file",
     "progress_key",
     "progress_row",
+    "rearmed",
     "trigger_in",
     "trigger_key",
     "unrecorded_until",
@@ -55,8 +76,10 @@ class Outcome(enum.StrEnum):
 
     ACCEPTED = "accepted"
     CANCELLED = "cancelled"
-    #: Its webhook has failed for `NOTIFICATION_SPAN_MS_MAX`.
-    GIVEN_UP = "given_up"
+
+
+#: The outcome with which releases up to 0.5.0 ended a trigger whose webhook had failed for days.
+_GIVEN_UP: Final = "given_up"
 
 
 class TriggerValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -128,6 +151,56 @@ def ended(
         trigger_in(record), ended_at=at, outcome=outcome, reason=reason, left_at=left_at
     )
     return Row(record.key, Stamp(0), Origin(""), record.epoch | 1, 1, "", _ENCODER.encode(value))
+
+
+def is_owed(record: Row) -> bool:
+    """Return whether a trigger is armed, or has ended with neither acceptance nor cancellation."""
+    return is_on(record) or trigger_in(record).outcome == _GIVEN_UP
+
+
+def rearmed(record: Row) -> Row:
+    """Return the unstamped trigger that undoes the end of `record`."""
+    old = trigger_in(record)
+    value = TriggerValue(set_at=old.set_at, after_ms=old.after_ms, zone=old.zone)
+    return armed(record.key, made_by(record) + 1, value)
+
+
+# The triggers of forgotten users.
+
+
+class NamelessValue(TriggerValue, frozen=True, array_like=True, gc=False):
+    """The value of a nameless trigger. It counts as set by the erasure, with no `after`."""
+
+    #: The app's id. `ended` drops it.
+    id: str = ""
+
+
+_NAMELESS_DECODER: Final = msgspec.msgpack.Decoder(NamelessValue)
+
+
+def nameless_key(trigger: Key) -> Key:
+    """Return the key of the record that takes the place of a trigger when that is erased."""
+    digest = blake2b("\x00".join(trigger).encode("utf-8", "surrogatepass"), digest_size=16)
+    return rule_key(trigger[0].partition("/")[0], ALL, NAMELESS + digest.hexdigest())
+
+
+def nameless(record: Row, erased_at: WallMs) -> Row:
+    """Return the unstamped record that takes the place of an erased trigger."""
+    old, key = trigger_in(record), nameless_key(record.key)
+    if not is_owed(record):
+        value = _ENCODER.encode(TriggerValue(ended_at=old.ended_at, outcome=old.outcome))
+        return Row(key, Stamp(0), Origin(""), record.epoch, 1, "", value)
+    name = names_in(record.key)[0]
+    return armed(
+        key,
+        made_by(record if is_on(record) else rearmed(record)),
+        NamelessValue(set_at=erased_at, zone=old.zone, id=name),
+    )
+
+
+def nameless_in(record: Row) -> NamelessValue:
+    """Decode a nameless trigger."""
+    return _NAMELESS_DECODER.decode(record.value)
 
 
 # Progress.

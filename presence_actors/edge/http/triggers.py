@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from aiohttp import web
@@ -26,7 +26,7 @@ from presence_actors.wire.validation import FrameRefused, identifier, room_topic
 
 __all__ = ["TriggerCancelled", "TriggerSet", "cancel", "page", "set_trigger"]
 
-_LAST: Final = msgspec.json.Decoder(tuple[str, TriggerBody])
+_LAST: Final = msgspec.json.Decoder(tuple[str, TriggerBody | Annotated[int, msgspec.Meta(ge=0)]])
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -77,28 +77,34 @@ async def page(call: Call) -> web.Response:
         user=UserId(identifier(query["user"], what="user")) if "user" in query else None,
         room=room_topic(query["room"], what="room") if "room" in query else None,
     )
-    find, limit = FindSources(), limit_of(query.get("limit"))
+    find, limit, shard = FindSources(), limit_of(query.get("limit")), None
     if "page" in query:
-        last = _last_in(query["page"])
+        last, shard = _last_in(query["page"])
         find = FindSources(after_room=last.room) if last.room else FindSources(last.user)
         question = replace(
             question, after=trigger_key(namespace, last.id, last.user, last.room)[1:]
         )
     async with walking(call, find) as sources:
-        walk = TriggerWalk(sources, replace(question, shard=sources.first), limit=limit)
+        question = replace(question, shard=sources.first if shard is None else shard)
+        walk = TriggerWalk(sources, question, limit=limit)
         await ask_slices(call.api, walk, TRIGGERS_SUBJECT, TriggerSlice)
-    return walked(call, walk, walk.page(None if walk.last is None else _page_after(walk.last)))
+    following = None if walk.last is None else _page_after(walk.last, walk.last_shard)
+    return walked(call, walk, walk.page(following))
 
 
-def _page_after(last: ListedTrigger) -> str:
+def _page_after(last: ListedTrigger, shard: ShardId) -> str:
     names = TriggerBody(user=last.user or UNSET, room=last.room or UNSET)
-    return base64.urlsafe_b64encode(msgspec.json.encode((last.id, names))).decode().rstrip("=")
+    place = names if last.user or last.room else shard
+    return base64.urlsafe_b64encode(msgspec.json.encode((last.id, place))).decode().rstrip("=")
 
 
-def _last_in(text: str) -> WhenGone:
+def _last_in(text: str) -> tuple[WhenGone, ShardId | None]:
+    """Return the last trigger of the previous page, and its shard if it has no names."""
     try:
-        name, names = _LAST.decode(base64.urlsafe_b64decode(text + "=="))
+        name, place = _LAST.decode(base64.urlsafe_b64decode(text + "=="))
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         reason = "page is invalid; give the `next` of the previous page"
         raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
-    return trigger_of(names, name)
+    if isinstance(place, int):
+        return trigger_of(TriggerBody(), name), ShardId(place)
+    return trigger_of(place, name), None

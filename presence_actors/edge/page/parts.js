@@ -6,6 +6,7 @@ import { clock, face, make } from "./elements.js"
 /** Users in doubt come first, so that a long list cannot hide them. */
 const ORDER = ["unreachable", "unknown", "dnd", "online", "away", "offline"]
 const WAITS = {
+  webhook: "a start with --webhook, without which it cannot be posted",
   after: "the end of its time",
   contact: "contact with a silent server",
   returns: "lost clients to have their chance to return",
@@ -187,7 +188,6 @@ export function refusalLine(refusal) {
 function hintFor(failure) {
   if (/^status 40[13]/.test(failure)) return "Check that your app has the key of --webhook-key-file, and that its route needs no login."
   if (/^status (404|405|3\d\d)/.test(failure)) return "Check the path in --webhook. Redirects are not followed."
-  if (failure.startsWith("status 410")) return "That answer stops all webhooks until the service restarts."
   if (failure.startsWith("status 5")) return "Your app's handler has failed; its log should say why."
   return failure.startsWith("status") ? "" : "Check that your app runs at the address of --webhook."
 }
@@ -214,11 +214,11 @@ export function webhookLine(webhook) {
 }
 
 /** Return whether a trigger counts although nobody has left, as with a misspelt room. */
-export const isUnseen = (trigger) => trigger.waits_for !== "leave" && trigger.reason === null && trigger.outcome !== "cancelled"
+export const isUnseen = (trigger) => !["leave", "webhook"].includes(trigger.waits_for) && trigger.reason === null && trigger.outcome !== "cancelled"
 
 function triggerState(trigger) {
   const { user, room, outcome, waits_for: wait } = trigger
-  if (outcome) return { accepted: "Fired, and accepted by your app", given_up: "Fired, and given up", cancelled: "Cancelled" }[outcome] ?? outcome
+  if (outcome) return { accepted: "Fired, and accepted by your app", cancelled: "Cancelled" }[outcome] ?? outcome
   if (wait !== "leave") return `Waits for ${WAITS[wait] ?? wait}`
   return !user ? "Waits until the room is empty" : room ? "Waits for the user to leave the room" : "Waits for the user to go offline"
 }
@@ -226,14 +226,14 @@ function triggerState(trigger) {
 /** `rooms` are those that its user is in, if known. */
 export function triggerLine(trigger, rooms = []) {
   const { id, user, room, outcome, reason, left_at: leftAt } = trigger
-  const pill = outcome ? toned(outcome === "given_up" ? "bad" : "plain", outcome.replace("_", " ")) :
+  const pill = outcome ? toned("plain", outcome) : trigger.waits_for === "webhook" ? toned("bad", "no webhook") :
     isUnseen(trigger) ? toned("warn", "trigger counts") : trigger.waits_for === "leave" ? toned("good", "armed") : toned("plain", "counts")
   const elsewhere = room && rooms.length > 0 && make("span.hint", "This user is now in ", chips(rooms))
   return event(JSON.stringify([id, user, room]), trigger.ended_at ?? trigger.set_at, pill,
     isUnseen(trigger) ? [neverSeen(trigger), elsewhere] : triggerState(trigger), [
       ["trigger ", said("b", id), user && [" of ", userLink(user)], room && [" in ", roomLink(room)]],
       `after ${span(trigger.after_ms)}`,
-      reason && `left ${leftAt ? moment(leftAt) : "in a restart"} (${reason})`,
+      reason === "erased" && !user && !room ? "its user was forgotten" : reason && `left ${leftAt ? moment(leftAt) : "in a restart"} (${reason})`,
       isUnseen(trigger) && triggerState(trigger).toLowerCase(),
     ])
 }

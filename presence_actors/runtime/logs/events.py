@@ -50,6 +50,7 @@ MEANINGS: Final = {
     "CertificateLoaded": "New TLS files are in use.",
     "CertificateRefused": "New TLS files are unfit, so the previous ones stay in use.",
     # Clients and apps.
+    "TriggersUnposted": "A worker without a webhook has found stored triggers, and keeps them.",
     "ClientRefused": "Clients were refused, mostly with an error of the protocol. The codes "
     "`forbidden_origin` and `forbidden_host` refuse a page, and `too_slow`, `no_hello` and "
     "`bad_websocket` close a connection. A code that correct clients get too has the level info.",

@@ -90,3 +90,21 @@ async def test_a_bad_call_gets_an_error_that_names_its_cause():
             assert (status, "trigger" in str(error)) == (403, True)
             status, _ = await ask(zone, method, rest, token=console)
             assert status == (200 if method == "GET" else 403)
+
+
+async def test_the_triggers_of_forgotten_users_are_listed_in_pages_among_the_others():
+    names = [f"seat-{index:02}" for index in range(20)]
+    eraser = mint("shop", key=KEY, scopes=list(Scope))
+    async with QuickZone(token_key=KEY, webhook=HOOK) as zone:
+        for index, name in enumerate(names):
+            await ask(
+                zone, "PUT", f"/{name}", {"user": f"u{index % 4}", "room": name, "after": "1h"}
+            )
+        for user in ("u0", "u1", "u2"):
+            url = f"{zone.urls[0].replace('ws:', 'http:')}/v1/users/{user}"
+            headers = {"Authorization": f"Bearer {eraser}"}
+            async with aiohttp.request("DELETE", url, headers=headers) as response:
+                assert response.status == 200
+        assert (await listed(zone), await listed(zone, "user=u0")) == (names, [])
+        (one,) = (await ask(zone, "GET", "?id=seat-00"))[1]["triggers"]
+    assert (one["user"], one["room"], one["reason"]) == (None, None, "erased")

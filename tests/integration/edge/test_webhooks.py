@@ -69,15 +69,15 @@ async def test_a_receiver_takes_what_any_of_the_keys_has_signed(
 
 
 @pytest.mark.parametrize(
-    ("status", "headers", "is_gone"), [(410, {}, True), (503, {"Retry-After": "60"}, False)]
+    ("status", "headers", "pause_ms"), [(410, {}, 0), (503, {"Retry-After": "60"}, 60_000)]
 )
 async def test_410_and_retry_after_are_reported_to_the_machine(
-    play: Play, status: int, headers: dict[str, str], is_gone: bool
+    play: Play, status: int, headers: dict[str, str], pause_ms: int
 ) -> None:
     async with WebhookReceiver(KEY, statuses=[status], headers=headers) as receiver:
         (answer,) = await answers(receiver.url, NOTIFY)
-    assert (answer.taken, answer.is_gone) == (False, is_gone)
-    assert answer.retry_after_ms == (0 if is_gone else 60_000)
+    assert (answer.taken, answer.reason) == (False, f"status {status}")
+    assert answer.retry_after_ms == pause_ms
 
 
 async def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None:

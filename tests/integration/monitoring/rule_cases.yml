@@ -106,9 +106,6 @@ tests:
       - {series: 'presence_change_delay_seconds_bucket{zone="a", from_zone="a", le="+Inf"}', values: 0+1000x30}
       - {series: 'presence_storage_free_bytes{zone="a", seat="w0"}', values: 400000000x30 600000000x20}
       - {series: 'presence_storage_free_bytes{zone="a", seat="w1"}', values: 600000000x30}
-      - {series: 'presence_webhooks_total{zone="a", seat="w0", outcome="abandoned"}', values: 0x19 1x30}
-      - {series: 'presence_webhooks_total{zone="a", seat="w1", outcome="abandoned"}', values: 5x30}
-      - {series: 'presence_webhooks_total{zone="a", seat="w1", outcome="failed"}', values: 0+9x30}
       - {series: 'presence_offline_uncertain_ratio{zone="a", seat="g0"}', values: 0.25x30 0x20}
       # The wait for the clients of a killed node.
       - {series: 'presence_offline_uncertain_ratio{zone="b", seat="g0"}', values: 0x22 1x2 0x25}
@@ -124,7 +121,6 @@ tests:
           - {labels: '{alertname="PresenceGatewayNearlyFull"}', value: 1}
           - {labels: '{alertname="PresenceChangesSlow"}', value: 1}
           - {labels: '{alertname="PresenceDiskNearlyFull"}', value: 1}
-          - {labels: '{alertname="PresenceWebhooksAbandoned"}', value: 1}
           - {labels: '{alertname="PresenceOfflineUncertain"}', value: 1}
           - {labels: '{alertname="PresenceProcessLacksCpu"}', value: 1}
       - {eval_time: 45m, expr: *firing}

@@ -13,7 +13,7 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.receiver import WebhookReceiver
 from tests.integration.serving import serving
-from tests.packages import RELEASE_0_3, RELEASE_0_4, source_of
+from tests.packages import RELEASE, RELEASE_0_3, RELEASE_0_4, source_of
 from tests.project_files import ROOT
 
 pytestmark = [pytest.mark.sockets, pytest.mark.long]
@@ -38,7 +38,7 @@ class Machine:
     @contextlib.contextmanager
     def serving(self, source, *flags, data="data"):
         flags = (*flags, f"--port={first_of_free_ports(1)}", f"--data={self._folder / data}")
-        flags, environment = (*flags, *self._hook), self._environment(source)
+        flags, environment = (*self._hook, *flags), self._environment(source)
         with (
             serving(*flags, folder=source, dev=source == ROOT, **environment) as served,
             Backend(served.urls) as backend,
@@ -105,3 +105,18 @@ def test_triggers_that_0_3_has_restored_are_armed_after_the_upgrade(machine, tmp
             within_s=5,
             what="all are armed",
         )
+
+
+def test_0_5_keeps_the_trigger_of_a_forgotten_user_for_this_release_to_post(machine, tmp_path):
+    old = source_of(RELEASE, tmp_path)
+    with machine.serving(old) as (_, backend):
+        backend.when_gone("seat", user="ann", room="table", after_s=3_600)
+    with machine.serving(ROOT, "--webhook=http://127.0.0.1:1/") as (_, backend):
+        assert backend.forget("ann").done
+    with machine.serving(old) as (_, backend):
+        backend.when_gone("another", user="bob", after_s=3_600)
+    with machine.serving(ROOT):
+        until(machine.posted, within_s=10, what="ann's fires")
+    nobody = {"user": None, "room": None, "left_at": None}
+    erased = {"id": "seat", "namespace": "default", "reason": "erased", **nobody}
+    assert machine.posted() == {"seat": erased}

@@ -118,7 +118,7 @@ class Zone:
         described = Description(name, f"{name}/00", role, host, 100 + index, 1, None, None, None)
         if role == "worker":
             lags = [PeerLag(peer, None, True, 100) for peer in peers if "/w" in peer]
-            notices = NoticesView(waiting=0, sent=0, failed=0, dead_total=0, dead=[])
+            notices = NoticesView(waiting=0, sent=0, failed=0)
             replica = ReplicaView(0, True, 0, 0, 1, 0, 0, [], lags, "", 0, notices)
             view = WorkerView(name, True, [replica])
         else:

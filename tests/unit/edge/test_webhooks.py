@@ -128,9 +128,7 @@ def headers_of(keys: list[bytes], name: str, body: bytes) -> dict[str, str]:
         ("Thu, 01 Jan 1970 00:00:01 GMT", 0),
         # A Unix timestamp, not a duration.
         ("1798054453", 0),
-        # A day at most.
-        ("999999999", 86_400_000),
-        ("Fri, 01 Jan 2038 00:00:00 GMT", 86_400_000),
+        ("86400", 86_400_000),
         ("", 0),
         ("-5", 0),
         ("soon", 0),

@@ -24,6 +24,7 @@ from presence_actors.core.replica.records.user_records import (
 )
 from presence_actors.core.replica.webhooks.progress import Progress
 from presence_actors.core.replica.webhooks.sender import Webhooks
+from presence_actors.core.replica.webhooks.triggers import Triggers
 from presence_actors.core.shared.returns import News
 from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.stored import Restored
@@ -48,6 +49,12 @@ class DurableRecords:
         self.progress = Progress(context, markers)
         #: None if webhooks are disabled.
         self.webhooks = Webhooks(context, markers, self.progress, news) if has_webhooks else None
+        #: Without webhooks, it only answers questions.
+        self.triggers = (
+            Triggers(context, self.progress, markers, lambda: news(context.now), has_webhook=False)
+            if self.webhooks is None
+            else self.webhooks.triggers
+        )
         self.retention = Retention(store.durable, knobs, zone if has_webhooks else None)
         self.invisible = InvisibleIntents(markers)
         #: What the file had at the start.
@@ -73,7 +80,7 @@ class DurableRecords:
             self.webhooks.statuses.note_file(records)
         admitted = self._admit(records)
         self.erasure.delete_refused(records, admitted, self._context.now)
-        return newer_records(self._durable, admitted)
+        return newer_records(self._durable, [*admitted, *self._nameless_for(records)])
 
     def for_backup(
         self, records: Sequence[Row], *, replace: bool
@@ -81,11 +88,15 @@ class DurableRecords:
         """Return the records to write for those of a backup, and how many had each outcome."""
         admitted, wall = self._admit(records), self._context.now.wall
         written, counts = restored_records(self._durable, admitted, wall, replace=replace)
+        written += newer_records(self._durable, self._nameless_for(records))
         return written, counts + Counter({Restored.VOID: len(records) - len(admitted)})
 
     def _admit(self, records: Iterable[Row]) -> list[Row]:
         now = self._context.now
         return self.retention.admit(self.erasure.admit(records, now), now)
+
+    def _nameless_for(self, records: Iterable[Row]) -> list[Row]:
+        return self.retention.admit(self.erasure.nameless_for(records).values(), self._context.now)
 
     # From gateways.
 

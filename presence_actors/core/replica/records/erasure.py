@@ -6,6 +6,9 @@ file, a gateway or a peer, is dropped before it is published or saved.
 
 Stored records are found by a *sweep* along the change logs, since a marker does not tell its user.
 After a sweep for markers, the worker purges its file, and the replica writes a receipt.
+
+An erased trigger is still owed, so a nameless one takes its place (`core.shared.triggers`). Each
+replica writes that itself, and deletes the trigger from its file no sooner than it saves that.
 """
 
 from __future__ import annotations
@@ -22,18 +25,22 @@ from presence_actors.core.epochs import intent_epoch
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.replica.records.adoption import newer_records
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.rules import (
     ALL,
     ERASED_BY,
+    TRIGGER,
     Markers,
     ends_at,
     generation_of,
     has_ended,
     is_marker,
     is_rule,
+    is_trigger,
     rule_key,
 )
+from presence_actors.core.shared.triggers import nameless, nameless_key
 from presence_actors.core.values import (
     FOR_ALL,
     LAST_SEEN_KEY,
@@ -97,6 +104,8 @@ class Erasure:
         self.markers = Markers()
         #: The keys to delete from the file, oldest first. `DiskWriter` removes those that it has.
         self.dropped: list[Key] = []
+        #: {erased trigger that has left the map, but not the file: what is to take its place}.
+        self._nameless: dict[Key, Row] = {}
         #: The vector of the last sweep for markers, until the file has been purged.
         self.unpurged: VersionVector | None = None
         #: The vector of the receipt that is still to be written.
@@ -189,13 +198,36 @@ class Erasure:
         for topic in dict.fromkeys(row.key[0] for row in marked) if self.markers else ():
             self._drop_void(self._durable.topic_rows(topic), now)
 
+    # Erased triggers.
+
+    def nameless_for(self, records: Iterable[Row]) -> dict[Key, Row]:
+        """Return what takes the place of each erased trigger among these records."""
+        triggers = filter(is_trigger, records) if self.markers else ()
+        return {
+            row.key: nameless(row, self.markers.latest_of(row.key) or WallMs(0))
+            for row in filter(self.markers.erases, triggers)
+        }
+
+    def take_nameless(self, now: Now) -> list[Row]:
+        """Remove and return the nameless triggers that must be written now."""
+        if not (self._nameless and self._store.is_clock_usable(now)):
+            return []
+        taken, self._nameless = self._nameless, {}
+        self.dropped += [key for key in taken if self._has_disk and key not in self._durable]
+        return newer_records(self._durable, taken.values())
+
+    def replacing_dropped(self) -> list[Row]:
+        """Return the records that a file must have once `dropped` is deleted from it."""
+        keys = (nameless_key(key) for key in self.dropped if key[2].startswith(TRIGGER))
+        return [*filter(None, map(self._durable.get, keys))]
+
     # Sweeps.
 
     @property
     def is_idle(self) -> bool:
         """Whether `sweep` and `take_receipts` have nothing to do, at any time."""
         has_plans = self._sweep or self._markers_due is not None or self._first_end is not None
-        has_work = has_plans or self._unconfirmed is not None or self.markers
+        has_work = has_plans or self._unconfirmed is not None or self.markers or self._nameless
         return not has_work and self._tested == self._durable.log_position
 
     def deadline(self) -> Instant | None:
@@ -210,6 +242,8 @@ class Erasure:
         if sweep is None or now.instant < self._next_step:
             return []
         self._next_step = Instant(now.instant + _STEP_MS)
+        if not self._store.is_clock_usable(now):
+            return []  # Until `take_nameless`, a purge would leave her triggers in the file.
         which, (after, last) = next(iter(sweep.ranges.items()))
         source = self._store.maps[which]
         rows, reached, _ = source.missing(_NOTHING_SEEN, after=after, limit=_STEP_ROWS)
@@ -258,7 +292,8 @@ class Erasure:
         if records:
             entries = self._durable.columns.entries
             entries.drop(np.array([entries.find_key(row.key) for row in records], dtype=np.int64))
-            self.dropped += [row.key for row in records if self._has_disk]
+            self._nameless |= (replaced := self.nameless_for(records))
+            self.dropped += [r.key for r in records if self._has_disk and r.key not in replaced]
             self._on_dropped(records)
 
     def _note_end(self, row: Row) -> None:

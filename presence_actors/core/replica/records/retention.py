@@ -25,8 +25,8 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import REPEAT_MS_MAX
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.webhooks.ledger import is_known_offline
-from presence_actors.core.shared.rules import changed_at, is_on, is_trigger
-from presence_actors.core.shared.triggers import without_progress
+from presence_actors.core.shared.rules import changed_at, is_nameless, is_trigger
+from presence_actors.core.shared.triggers import is_owed, without_progress
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -121,7 +121,7 @@ class Retention:
                 end is not None and wall - end >= knobs.ended_intent_ms + knobs.unreachable_ms_max
             )
         if record.key[2] != NOTIFIED_KEY:
-            is_ended = is_trigger(record) and not is_on(record)
+            is_ended = (is_trigger(record) or is_nameless(record)) and not is_owed(record)
             return is_ended and wall - changed_at(record) >= REPEAT_MS_MAX
         notified = decode_notified(record.value)
         kept_ms = knobs.horizon_ms if notified.ephemeral else knobs.last_seen_ms

@@ -1,16 +1,15 @@
-"""Tracks webhooks until their receiver has accepted them: the stages, the retries, and the dead.
+"""Tracks webhooks until their receiver has accepted them: the stages and the retries.
 
 It knows a webhook only by a key, and by the id of its last attempt. The owner of a key builds each
 attempt in the moment in which `lanes` has a place for it, so that it says what is true by then.
 
-A failed attempt is retried with backoff. After `NOTIFICATION_SPAN_MS_MAX` the webhook is dead, and
-is kept for operators to inspect.
+A failed attempt is retried with backoff, whatever the answer and for however long. A key has only
+one delivery, so their number is bounded by that of the users and triggers.
 """
 
 from __future__ import annotations
 
 import enum
-from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -21,11 +20,9 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import (
-    DEAD_NOTIFICATIONS_MAX,
     NOTIFICATION_ANSWER_MS_MAX,
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_RETRY_MS_MIN,
-    NOTIFICATION_SPAN_MS_MAX,
 )
 from presence_actors.core.replica.lanes import Kind, Lanes, Waiter
 from presence_actors.core.shared.lease import LeaseTable
@@ -50,10 +47,8 @@ class Stage(enum.Enum):
     QUEUED = enum.auto()
     #: Its owner must `send` it again, or `drop` it.
     DUE = enum.auto()
-    #: The receiver has accepted it, or it has failed for so long that it counts as delivered.
+    #: The receiver has accepted it.
     DONE = enum.auto()
-    #: The receiver is gone. A later incarnation may have one that works.
-    ABANDONED = enum.auto()
 
 
 @dataclass(slots=True)
@@ -82,8 +77,7 @@ class Deliveries(Generic[K, P]):
         self._by_id: dict[str, Delivery[K, P]] = {}
         #: When each delivery ends its backoff or times out.
         self._timers: LeaseTable[K] = LeaseTable()
-        self.dead: deque[Delivery[K, P]] = deque(maxlen=DEAD_NOTIFICATIONS_MAX)
-        self.accepted = self.failed = self.dead_total = 0
+        self.accepted = self.failed = 0
 
     def __iter__(self) -> Iterator[K]:
         return chain(self._by_key, self._in_line)
@@ -96,23 +90,18 @@ class Deliveries(Generic[K, P]):
         """Return whether a key waits for the turn of a first attempt."""
         return key in self._in_line
 
-    @property
-    def is_receiver_gone(self) -> bool:
-        """Whether nothing more may be sent."""
-        return self._lanes.why_gone is not None
-
     def failure(self, now: Instant) -> str | None:
         """Return for operators why webhooks keep failing, if they do."""
         old = (one for one in self._by_key.values() if now - one.began >= _FAILING_MS_MIN)
-        return self._lanes.why_gone or next(filter(None, (one.failure for one in old)), None)
+        return next(filter(None, (one.failure for one in old)), None)
 
     def deadline(self) -> Instant | None:
-        """Return when `take_timed_out` may next have something to do."""
+        """Return when `run_due` may next have something to do."""
         return self._timers.deadline()
 
-    def claim(self, key: K, now: Instant) -> bool:
+    def claim(self, key: K) -> bool:
         """Return whether a first attempt may start now. Otherwise its owner gets a turn later."""
-        if self._lanes.claim(self._waiter(key), now):
+        if self._lanes.claim(self._waiter(key)):
             return True
         self._in_line[key] = None
         return False
@@ -124,8 +113,6 @@ class Deliveries(Generic[K, P]):
         if delivery is None or delivery.stage is not Stage.QUEUED:
             return None
         delivery.stage = Stage.DUE
-        if self.is_receiver_gone:
-            self._end(delivery, Stage.ABANDONED)
         return delivery
 
     def send(self, key: K, payload: P, notify: Notify | NotifyGone, now: Instant) -> None:
@@ -145,11 +132,7 @@ class Deliveries(Generic[K, P]):
         if (delivery := self._by_key.pop(key, None)) is not None:
             del self._by_id[delivery.sent_id]
             self._timers.release(key)
-
-    def erase(self, key: K) -> None:
-        """Like `drop`, and leave no trace of the key among the dead."""
-        self.drop(key)
-        self.dead = deque((one for one in self.dead if one.key != key), maxlen=self.dead.maxlen)
+            self._lanes.withdraw(self._waiter(key))
 
     def note_answer(self, answer: NoticeAnswered, now: Instant) -> Delivery[K, P] | None:
         """Record a receiver's answer, and return its delivery in the new stage, if there is one."""
@@ -157,18 +140,18 @@ class Deliveries(Generic[K, P]):
         if delivery is not None and answer.taken:
             # A late acceptance counts, because the receiver may be slow or busy.
             self.accepted += 1
-            self._end(delivery, Stage.DONE)
+            delivery.stage = Stage.DONE
+            self.drop(delivery.key)
         elif delivery is not None and delivery.stage is Stage.SENT:
-            self._fail(delivery, answer.reason, now)
+            self._fail(delivery, answer.reason, now, asked_ms=answer.retry_after_ms)
         return delivery
 
-    def take_timed_out(self, now: Instant) -> Iterator[Delivery[K, P]]:
-        """Yield the deliveries that have timed out, and queue those whose backoff is over."""
+    def run_due(self, now: Instant) -> None:
+        """Fail the deliveries that have timed out, and queue those whose backoff is over."""
         for key in self._timers.take_expired(now):
             delivery = self._by_key[key]
             if delivery.stage is Stage.SENT:
                 self._fail(delivery, "no answer", now)
-                yield delivery
             else:
                 delivery.stage = Stage.QUEUED
                 self._lanes.queue_retry(self._waiter(key), delivery.attempts, now)
@@ -181,24 +164,13 @@ class Deliveries(Generic[K, P]):
             del self._in_line[key]
             self._lanes.withdraw(self._waiter(key))
 
-    def _fail(self, delivery: Delivery[K, P], reason: str, now: Instant) -> None:
+    def _fail(
+        self, delivery: Delivery[K, P], reason: str, now: Instant, *, asked_ms: int = 0
+    ) -> None:
         self.failed += 1
-        delivery.failure = reason
-        if now - delivery.began < NOTIFICATION_SPAN_MS_MAX and not self.is_receiver_gone:
-            self._back_off(delivery, now)
-            return
-        self.dead_total += 1
-        self.dead.append(delivery)
-        self._end(delivery, Stage.ABANDONED if self.is_receiver_gone else Stage.DONE)
-
-    def _back_off(self, delivery: Delivery[K, P], now: Instant) -> None:
-        delivery.stage = Stage.BACKING_OFF
-        doublings = min(delivery.attempts - 1, _DOUBLINGS_MAX)
-        wait_ms = min(NOTIFICATION_RETRY_MS_MIN << doublings, NOTIFICATION_RETRY_MS_MAX)
+        delivery.failure, delivery.stage = reason, Stage.BACKING_OFF
+        backoff_ms = NOTIFICATION_RETRY_MS_MIN << min(delivery.attempts - 1, _DOUBLINGS_MAX)
+        wait_ms = min(max(backoff_ms, asked_ms), NOTIFICATION_RETRY_MS_MAX)
         # The jitter derives from the id, so that runs are deterministic.
         wait_ms += wait_ms * int(delivery.sent_id[:2], 16) // 1_024
         self._timers.renew(delivery.key, Instant(now + wait_ms))
-
-    def _end(self, delivery: Delivery[K, P], stage: Stage) -> None:
-        delivery.stage = stage
-        self.drop(delivery.key)

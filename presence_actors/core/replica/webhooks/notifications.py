@@ -50,7 +50,7 @@ from presence_actors.core.values import (
     decode_intent,
     decode_notified,
 )
-from presence_actors.core.views import DeadNotice, NoticesView
+from presence_actors.core.views import NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
 __all__ = ["Notifications"]
@@ -115,8 +115,6 @@ class Notifications:
             waiting=len({*waiting}),
             sent=deliveries.accepted,
             failed=deliveries.failed,
-            dead_total=deliveries.dead_total,
-            dead=[*map(_dead_notice, deliveries.dead)],
             failure=deliveries.failure(self._context.now.instant),
         )
 
@@ -217,13 +215,11 @@ class Notifications:
             self._ledger.dispute_filed()
         self._read_on(now)
         self._note_reach(now, found_dead_at)
-        is_sender = is_sender and not deliveries.is_receiver_gone
         self._is_synced, self._is_sender = is_synced, is_sender
         for key in (*self._take_expired_intents(now), *farewells.note_role(is_sender=is_sender)):
             self._schedule_check(key, now)
         farewells.drop_ended(now.instant, is_waiting=self._is_waiting)
-        for delivery in deliveries.take_timed_out(now.instant):
-            self._note_stage(delivery, now)
+        deliveries.run_due(now.instant)
         waiting = list(islice(self._backlog, _STEP)) if is_sender else []
         due = self._checks.take_expired(now.instant, at_most=_STEP)
         released = [self._released.pop() for _ in range(min(len(self._released), _STEP - len(due)))]
@@ -286,7 +282,7 @@ class Notifications:
         if delivery and not is_forgotten:
             return  # Checked again when that delivery ends.
         status = UserStatus.OFFLINE if is_forgotten else self._status(key, now)
-        farewell = None if deliveries.is_receiver_gone else ledger.farewells.owed(key)
+        farewell = ledger.farewells.owed(key)
         if farewell and status == UserStatus.OFFLINE and not self._rows.last_notified(key)[1]:
             self._send_farewell(key, farewell, now)
         elif is_forgotten:
@@ -301,7 +297,7 @@ class Notifications:
             self._checks.renew(key, Instant(now.instant + left_ms))
         elif not self._is_sender:
             self._backlog[key] = None
-        elif deliveries.claim(key, now.instant):
+        elif deliveries.claim(key):
             self._differs_since.pop(key, None)
             self._send(key, _Notice(ledger.announce(key, status, now)), now)
 
@@ -346,7 +342,7 @@ class Notifications:
         if not self._rows.is_forgotten(key):
             return False
         self._ledger.erase(key)
-        self._deliveries.erase(key)
+        self._deliveries.drop(key)
         self._differs_since.pop(key, None)
         self._intent_expiries.release(key)
         return True
@@ -364,7 +360,7 @@ class Notifications:
     def _send_farewell(self, key: UserKey, farewell: Farewell, now: Now) -> None:
         if self._silence.since is not None and self._unconfirmed.get(key) == farewell.number:
             return
-        if not self._deliveries.claim(key, now.instant):
+        if not self._deliveries.claim(key):
             return
         farewell.is_sent = True
         notify = notification(self._context.shard, key, farewell.number, farewell.notified)
@@ -373,8 +369,7 @@ class Notifications:
     def _note_stage(self, delivery: Delivery[UserKey, _Notice], now: Now) -> bool:
         """Record what has become of a delivery, and return whether it is due for a retry."""
         key, (notify, is_farewell) = delivery.key, delivery.payload
-        # The farewell of a receiver that is gone must not keep its user's name among the dead.
-        if (not is_farewell or delivery.stage is Stage.ABANDONED) and self._erase_forgotten(key):
+        if not is_farewell and self._erase_forgotten(key):
             return False
         if delivery.stage is Stage.DONE:
             self._schedule_check(key, now)
@@ -406,15 +401,3 @@ class Notifications:
             self._schedule_check(key, now)
         else:
             self._send(key, notice, now)
-
-
-def _dead_notice(delivery: Delivery[UserKey, _Notice]) -> DeadNotice:
-    notify = delivery.payload.notify
-    return DeadNotice(
-        id=delivery.sent_id,
-        namespace=notify.namespace,
-        user=notify.user,
-        status=notify.status,
-        at=notify.at,
-        reason=delivery.failure or "",
-    )

@@ -37,13 +37,16 @@ from presence_actors.core.messages import Memory
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.webhooks.absences import Absences, Leave, Target, is_of_status
 from presence_actors.core.replica.webhooks.log_reader import LogReader
+from presence_actors.core.replica.webhooks.nameless import NamelessTriggers
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.rules import (
     ALL,
+    NAMELESS,
     PROGRESS,
     TRIGGER,
     Markers,
+    is_nameless,
     is_on,
     is_progress,
     is_trigger,
@@ -54,9 +57,11 @@ from presence_actors.core.shared.triggers import (
     TriggerValue,
     absence_in,
     home_of,
+    is_owed,
     last_contact_in,
     progress_key,
     progress_row,
+    rearmed,
     trigger_in,
     unrecorded_until,
 )
@@ -72,6 +77,7 @@ _DROP_MS: Final = 2_000
 #: A stored time may be this many `drift_ms_max` too early: by the clocks of its writer and of its
 #: reader, and by a jump that was too small to be moved along.
 _DRIFTS: Final = 3
+_KINDS: Final = (TRIGGER, PROGRESS, NAMELESS)
 _LOST: Final = LeaveReason.GATEWAY_LOST
 
 
@@ -126,7 +132,8 @@ class Progress:
         self._durable = context.store.durable
         self._markers = markers
         self._absences = Absences(context.store, markers)
-        self._unread = LogReader(self._durable, step=_RECORDS_STEP, kinds=(TRIGGER, PROGRESS))
+        self._unread = LogReader(self._durable, step=_RECORDS_STEP, kinds=_KINDS)
+        self.nameless = NamelessTriggers(context)
         self.listener: Listener | None = None
         self.armed: dict[Key, Armed] = {}
         self.by_namespace: Counter[str] = Counter()
@@ -183,6 +190,8 @@ class Progress:
                 self._follow(row.key, is_stored=not self.is_read)
             elif is_progress(row):
                 self._note_progress(row)
+            elif is_nameless(row):
+                self.nameless.follow(row.key)
             elif row.key[2] == INTENT_KEY and (watch := self.watch_of(row.key)) is not None:
                 self._changed[watch.target] = watch
 
@@ -203,6 +212,8 @@ class Progress:
         context, armed, record = self._context, self.armed.get(key), self._durable.get(key)
         if record is None or not is_on(record):
             self.disarm(key)
+            if record is not None and is_owed(record):
+                self._unwritten[key] = rearmed(record)
             return
         value = trigger_in(record)
         # Setting an armed trigger again keeps its time, and so its count.
@@ -280,7 +291,7 @@ class Progress:
     @property
     def is_idle(self) -> bool:
         """Whether `run_due` has nothing to do, at any time."""
-        return not (self.watches or self._loose) and self._unread.is_done
+        return not (self.watches or self._loose or self._unwritten) and self._unread.is_done
 
     def run_due(self) -> None:
         """Look at the next records and watches."""
@@ -288,6 +299,8 @@ class Progress:
         for row in self._unread.take():
             if is_progress(row):
                 self._loosen(row.key)
+            elif is_nameless(row):
+                self.nameless.follow(row.key)
             elif row.key not in self.armed:
                 self._follow(row.key, is_stored=True)
         for _ in range(min(_STEP, len(self._changed))):
@@ -297,7 +310,7 @@ class Progress:
                 self._look(watch)
 
     def take_records(self) -> list[Row]:
-        """Remove and return the records of progress that are waiting to be written."""
+        """Remove and return the records that are waiting to be written."""
         records, self._unwritten = self._unwritten, {}
         return [*records.values()]
 

@@ -1,4 +1,4 @@
-"""Passes a replica's events to both kinds of webhook, and tells them what is in doubt."""
+"""Passes a replica's events to each kind of webhook, and tells them what is in doubt."""
 
 from __future__ import annotations
 
@@ -33,6 +33,7 @@ class Webhooks:
         self._has_news = False
         self.statuses = Notifications(context, markers)
         self.triggers = Triggers(context, progress, markers, self._news)
+        self._nameless = progress.nameless
 
     def _news(self) -> News:
         news = self._gateway_news(self._context.now)
@@ -42,8 +43,6 @@ class Webhooks:
     def note(self, which: int, rows: Sequence[Row]) -> None:
         """Take the changed rows of a synced replica."""
         self.statuses.note(which, rows, self._context.now)
-        if which == DURABLE:
-            self.triggers.note_records(rows)
 
     def note_all(self) -> None:
         """Look at all that is stored, after this replica has synced."""
@@ -58,12 +57,12 @@ class Webhooks:
     def note_cluster(self, event: ClusterChanged) -> None:
         """Set the other zones, and the removed machines."""
         self.statuses.note_cluster(event, self._context.now)
-        self.triggers.note_cluster(event)
 
     def note_answer(self, answer: NoticeAnswered) -> None:
         """Record a receiver's answer."""
         self.statuses.note_answer(answer, self._context.now)
         self.triggers.note_answer(answer)
+        self._nameless.note_answer(answer)
 
     def run_due(
         self, *, is_synced: bool, is_up_to_date: bool, is_sender: bool, found_dead_at: int
@@ -78,6 +77,7 @@ class Webhooks:
             self._context.now, is_synced=is_synced, is_sender=is_sender, found_dead_at=found_dead_at
         )
         self.triggers.run_due(is_sender=is_sender)
+        self._nameless.run_due(is_sender=is_sender and self._has_news)
 
     def take_turn(self, waiter: Waiter) -> None:
         """Send the webhook of a user or a trigger for which there is a place now, if it is due."""
@@ -85,26 +85,27 @@ class Webhooks:
         if waiter.kind is Kind.STATUS:
             self.statuses.take_turn((key[0], key[1]), self._context.now)
         else:
-            self.triggers.take_turn((key[0], key[1], key[2]))
+            triggers = self.triggers if waiter.kind is Kind.TRIGGER else self._nameless
+            triggers.take_turn((key[0], key[1], key[2]))
 
     def take_records(self) -> list[Row]:
         """Remove and return the records that are waiting to be written."""
-        return self.statuses.take_records() + self.triggers.take_records()
+        ended = self.triggers.take_records() + self._nameless.take_records()
+        return self.statuses.take_records() + ended
 
     def deadline(self) -> Instant | None:
         """Return when the next webhook may be due."""
-        due = (self.statuses.deadline(), self.triggers.deadline())
+        due = (self.statuses.deadline(), self.triggers.deadline(), self._nameless.deadline())
         return min((at for at in due if at is not None), default=None)
 
     def inspect(self) -> NoticesView:
-        """Return a view of both kinds for operators and metrics."""
-        view, deliveries = self.statuses.inspect(), self.triggers.deliveries
+        """Return a view of all kinds for operators and metrics."""
+        view, now = self.statuses.inspect(), self._context.now.instant
+        named, nameless = self.triggers.deliveries, self._nameless.deliveries
         return replace(
             view,
-            sent=view.sent + deliveries.accepted,
-            failed=view.failed + deliveries.failed,
-            dead_total=view.dead_total + deliveries.dead_total,
-            dead=[*view.dead, *self.triggers.dead()],
-            failure=view.failure or deliveries.failure(self._context.now.instant),
+            sent=view.sent + named.accepted + nameless.accepted,
+            failed=view.failed + named.failed + nameless.failed,
+            failure=view.failure or named.failure(now) or nameless.failure(now),
             triggers=self.triggers.inspect(),
         )

@@ -11,7 +11,7 @@ import enum
 import hashlib
 import heapq
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from msgspec.structs import asdict
@@ -19,7 +19,7 @@ from msgspec.structs import asdict
 from crdt import Key, Row
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
-from presence_actors.core.ids import Topic, UserId, room_name
+from presence_actors.core.ids import Topic, room_name
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import (
     SCANNED_ROWS_MAX,
@@ -34,14 +34,16 @@ from presence_actors.core.replica.webhooks.progress import Armed, Progress, name
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.returns import Hold, News, Trace
-from presence_actors.core.shared.rules import ALL, Markers, is_on, is_trigger
+from presence_actors.core.shared.rules import ALL, Markers, is_trigger
 from presence_actors.core.shared.triggers import (
     Absence,
     Outcome,
     TriggerValue,
     ended,
+    is_owed,
     names_in,
     trigger_in,
+    trigger_key,
 )
 from presence_actors.core.triggers import (
     ExplainedTrigger,
@@ -51,7 +53,7 @@ from presence_actors.core.triggers import (
     Wait,
 )
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.views import DeadNotice, StuckTrigger, TriggersView
+from presence_actors.core.views import StuckTrigger, TriggersView
 
 __all__ = ["Triggers"]
 
@@ -60,6 +62,7 @@ _STEP: Final = 16
 _STUCK_NAMED: Final = 3
 #: After these, she was not seen to leave: her session has moved, or has vanished with a server.
 _UNTRACED: Final = (None, LeaveReason.REPLACED, LeaveReason.GATEWAY_LOST)
+_ERASED: Final = Leave(reason=LeaveReason.ERASED)
 
 
 class State(enum.Enum):
@@ -90,15 +93,24 @@ class Triggers:
         progress: The armed triggers, and since when their users are gone.
         markers: The forgotten users.
         news: Returns what is known of the gateways. During any doubt, none counts as heard.
+        has_webhook: Whether the zone can post at all. Otherwise this only answers questions.
     """
 
     def __init__(
-        self, context: Context, progress: Progress, markers: Markers, news: Callable[[], News]
+        self,
+        context: Context,
+        progress: Progress,
+        markers: Markers,
+        news: Callable[[], News],
+        *,
+        has_webhook: bool = True,
     ) -> None:
         self._context = context
         self._progress, self._armed = progress, progress.armed
         self._markers = markers
         self._news = news
+        self._has_webhook = has_webhook
+        self._nameless = progress.nameless
         self._started = context.now.instant
         #: The state of each trigger that does not rest. Only `_enter` changes it, and these tables.
         self._states: dict[Key, State] = {}
@@ -110,7 +122,7 @@ class Triggers:
         self._others: frozenset[str] = frozenset()
         self._is_sender = self._has_more = False
         self._unwritten: list[Row] = []
-        progress.listener = self
+        progress.listener = self if has_webhook else None
 
     def _enter(self, key: Key, state: State, *, until: int | None = None) -> None:
         """Move a trigger to a state. A timed one lasts `until` then, or to the end of the count."""
@@ -136,7 +148,10 @@ class Triggers:
     def note_cluster(self, event: ClusterChanged) -> None:
         """Set the other zones. The triggers of one that is retired become ours."""
         before, self._others = self._others, frozenset(event.zones)
-        for key, armed in self._armed.items() if before - self._others else ():
+        self._nameless.note_zones(self._others)
+        for key, armed in (
+            self._armed.items() if self._has_webhook and before - self._others else ()
+        ):
             if armed.value.zone in before:
                 self.note_changed(key, is_new_event=False)
 
@@ -153,16 +168,11 @@ class Triggers:
         """Take a trigger that has ended or was erased."""
         self._enter(key, State.RESTING)
 
-    def note_records(self, records: Iterable[Row]) -> None:
-        """Take changed or dropped records, so that no dead webhook names a forgotten user."""
-        for row in filter(is_trigger, records) if self._markers else ():
-            if self._markers.erases(row):
-                self.deliveries.erase(row.key)
-
     def note_answer(self, answer: NoticeAnswered) -> None:
         """Record a receiver's answer, if it is to one of our webhooks."""
-        if (delivery := self.deliveries.note_answer(answer, self._context.now.instant)) is not None:
-            self._note_stage(delivery, Outcome.ACCEPTED if answer.taken else Outcome.GIVEN_UP)
+        delivery = self.deliveries.note_answer(answer, self._context.now.instant)
+        if delivery is not None and delivery.stage is Stage.DONE:
+            self._note_accepted(delivery)
 
     # Ticks.
 
@@ -182,17 +192,14 @@ class Triggers:
         for key in self._counting.take_expired(now, at_most=_STEP):
             is_ours = self._armed[key].value.zone not in self._others
             self._enter(key, State.RIPE if is_ours else State.RESTING)
-        for delivery in self.deliveries.take_timed_out(now):
-            self._note_stage(delivery, Outcome.GIVEN_UP)
-        if is_sender and self._ripe and not self.deliveries.is_receiver_gone:
+        self.deliveries.run_due(now)
+        if is_sender and self._ripe:
             self._post_ripe()
 
     def take_turn(self, key: Key) -> None:
         """Post a trigger for which there is a place now, if it is still true."""
         is_waiting = self.deliveries.is_in_line(key)
-        if (delivery := self.deliveries.take_turn(key)) is not None:
-            is_waiting = self._note_stage(delivery, Outcome.GIVEN_UP)
-        if not is_waiting:
+        if self.deliveries.take_turn(key) is None and not is_waiting:
             return
         self._progress.refresh(self._armed[key])
         if self._wait(key, self._news()) is Wait.RECEIVER:
@@ -221,7 +228,7 @@ class Triggers:
                     self._enter(key, State.RIPE, until=due if hold.until is None else hold.until)
                     if hold.until is None:
                         return
-                elif self.deliveries.claim(key, now):
+                elif self.deliveries.claim(key):
                     self._post(key)
                 else:
                     self._enter(key, State.IN_LINE)
@@ -246,20 +253,17 @@ class Triggers:
         self._enter(key, State.POSTED)
         self.deliveries.send(key, _Posted(notify, armed.epoch), notify, context.now.instant)
 
-    def _note_stage(self, delivery: Delivery[Key, _Posted], outcome: Outcome) -> bool:
-        """End the trigger of a finished delivery. Return whether a delivery is due for a retry."""
-        key, (notify, epoch) = delivery.key, delivery.payload
+    def _note_accepted(self, delivery: Delivery[Key, _Posted]) -> None:
+        """End the trigger of an accepted webhook."""
+        key, (notify, epoch), now = delivery.key, delivery.payload, self._context.now
         record = self._context.store.durable.get(key)
-        if delivery.stage is Stage.DONE and record is not None and record.epoch == epoch:
-            wall = self._context.now.wall
-            self._unwritten.append(ended(record, outcome, wall, notify.reason, notify.left_at))
+        if record is not None and record.epoch == epoch:
+            end = ended(record, Outcome.ACCEPTED, now.wall, notify.reason, notify.left_at)
+            self._unwritten.append(end)
             self._progress.disarm(key)
-        elif delivery.stage is Stage.DONE:  # It was set again, perhaps by the handler.
-            self._armed[key].set_at = self._context.now.instant
+        else:  # It was set again, perhaps by the handler.
+            self._armed[key].set_at = now.instant
             self._start_over(key)
-        elif delivery.stage is Stage.ABANDONED:
-            self._start_over(key)
-        return delivery.stage is Stage.DUE
 
     # One trigger.
 
@@ -280,14 +284,24 @@ class Triggers:
     def _wait(self, key: Key, news: News) -> Wait:
         """Return what a trigger waits for. This is the whole check before a request."""
         armed = self._armed[key]
+        if self._lacks_webhook(armed.value):
+            return Wait.WEBHOOK
         if not self._is_gone(key):
             return Wait.LEAVE
         if self._context.now.instant < armed.due:
             return Wait.AFTER
         if (hold := self._hold(key, news)) is not None:
             return hold.cause
-        is_ours = self._is_sender and armed.value.zone not in self._others
-        return Wait.RECEIVER if is_ours else Wait.SENDER
+        return self._last_wait(armed.value)
+
+    def _lacks_webhook(self, value: TriggerValue) -> bool:
+        return not self._has_webhook and value.zone not in self._others
+
+    def _last_wait(self, value: TriggerValue) -> Wait:
+        """Return what a trigger waits for that is due, and that no doubt holds up."""
+        if self._lacks_webhook(value):
+            return Wait.WEBHOOK
+        return Wait.RECEIVER if self._is_sender and value.zone not in self._others else Wait.SENDER
 
     # Questions.
 
@@ -306,13 +320,33 @@ class Triggers:
         keys: Iterable[Key] = (k for k in self._armed if k[1:] > after and k[0].startswith(start))
         if any(wanted):
             keys = (k for k in keys if all(map(_matches, wanted, names_in(k))))
+        nameless = self._nameless_for(question)
+        keys = chain(keys, (key for key in nameless if key[1:] > after))
         taken, news = heapq.nsmallest(SCANNED_ROWS_MAX, keys), self._news()
         return TriggerSlice(
             is_synced=True,
-            triggers=[self._listed(key, news) for key in taken],
+            triggers=[nameless.get(key) or self._listed(key, news) for key in taken],
             next=taken[-1][1:] if len(taken) == SCANNED_ROWS_MAX else None,
             silences=reach.silences(),
         )
+
+    def _nameless_for(self, question: TriggerQuestion) -> dict[Key, ListedTrigger]:
+        """Return the nameless triggers, each under the key of one without user and room."""
+        values = self._nameless.of_namespace(question.namespace)
+        found: dict[Key, ListedTrigger] = {}
+        for value in () if question.user or question.room else values:
+            if _matches(question.id, value.id):
+                key = trigger_key(question.namespace, value.id, None, None)
+                found[key] = _listed(key, value, self._last_wait(value), _ERASED)
+        return found
+
+    def count_unposted(self) -> int:
+        """Return how many triggers cannot be posted, because their zone has no webhook."""
+        if self._has_webhook:
+            return 0
+        values = (one.value for one in self._armed.values())
+        nameless = (one.value for one in self._nameless.armed.values())
+        return sum(map(self._lacks_webhook, chain(values, nameless)))
 
     def explain(self, own: Topic) -> Iterator[ExplainedTrigger]:
         """Yield the newest triggers of the user with this topic, also those that have ended."""
@@ -322,7 +356,7 @@ class Triggers:
                 continue
             if row.key in self._armed:
                 yield ExplainedTrigger(**asdict(self._listed(row.key, self._news())))
-            elif not is_on(row):
+            elif not is_owed(row):
                 value = trigger_in(row)
                 listed = _listed(row.key, value, "", Leave(WallMs(0), value.reason, value.left_at))
                 yield ExplainedTrigger(
@@ -335,38 +369,30 @@ class Triggers:
 
     def inspect(self) -> TriggersView:
         """Return a view for operators. Only the sender counts, so that the replicas add up."""
+        fired = self.deliveries.accepted + self._nameless.deliveries.accepted
         if not self._is_sender:
-            return TriggersView(fired=self.deliveries.accepted)
+            return TriggersView(fired=fired)
         waiting = (key for key, state in self._states.items() if state is not State.COUNTING)
         due = [key for key in waiting if self._armed[key].watch.absence is not None]
+        nameless = [o for o in self._nameless.armed.values() if o.value.zone not in self._others]
         # The time in which the service was down is no wait that an operator could shorten.
         long_ago = self._context.now.instant - TRIGGER_STUCK_MS
         stuck = [key for key in due if max(self._armed[key].due, self._started) <= long_ago]
-        named = (self._listed(key, self._news()) for key in islice(stuck, _STUCK_NAMED))
-        return TriggersView(
-            fired=self.deliveries.accepted,
-            armed=len(self._armed),
-            due=len(due),
-            stuck=len(stuck),
-            named=[
-                StuckTrigger(namespace_of(key), one.id, one.waits_for)
-                for key, one in zip(stuck, named, strict=False)
-            ],
+        stuck_nameless = [one for one in nameless if one.since <= long_ago]
+        named = chain(
+            (
+                StuckTrigger(namespace_of(k), names_in(k)[0], self._wait(k, self._news()))
+                for k in stuck
+            ),
+            (StuckTrigger(one.namespace, one.value.id, Wait.RECEIVER) for one in stuck_nameless),
         )
-
-    def dead(self) -> Iterator[DeadNotice]:
-        """Yield the latest triggers whose webhooks were given up."""
-        for delivery in self.deliveries.dead:
-            notify = delivery.payload.notify
-            yield DeadNotice(
-                id=notify.id,
-                namespace=notify.namespace,
-                user=notify.user or UserId(""),
-                status="gone",
-                at=notify.at,
-                reason=delivery.failure or "",
-                trigger=notify.trigger,
-            )
+        return TriggersView(
+            fired=fired,
+            armed=len(self._armed) + len(self._nameless.armed),
+            due=len(due) + len(nameless),
+            stuck=len(stuck) + len(stuck_nameless),
+            named=[*islice(named, _STUCK_NAMED)],
+        )
 
 
 def _leave_of(armed: Armed) -> Leave:

@@ -350,12 +350,12 @@ def test_workers_may_share_a_machine_if_each_shard_has_a_replica_elsewhere() -> 
     ("cause", "remedy"),
     [
         ("status 401", "--webhook-key-file"),
-        ("status 410: the receiver accepts no more notifications", "restart the service"),
+        ("status 410", "they are retried"),
         ("no answer within 15 s", "the URL of --webhook"),
     ],
 )
 def test_failing_webhooks_are_one_trouble_with_their_cause(cause, remedy) -> None:
-    zone, notices = Zone(), NoticesView(waiting=1, sent=0, failed=9, dead_total=0, dead=[])
+    zone, notices = Zone(), NoticesView(waiting=1, sent=0, failed=9)
     zone.change_replica("a/w0", notices=notices)
     assert found(zone) == []
     for name in ("a/w0", "a/w1"):
@@ -363,3 +363,10 @@ def test_failing_webhooks_are_one_trouble_with_their_cause(cause, remedy) -> Non
     text = only(zone, "webhooks a")
     assert text.startswith(f"webhooks fail ({cause})")
     assert remedy in text
+
+
+def test_triggers_without_a_webhook_are_a_trouble_and_count_once_for_all_replicas() -> None:
+    zone = Zone()
+    for name in ("a/w0", "a/w1"):
+        zone.change_replica(name, unposted=8)
+    assert only(zone, "triggers a").startswith("8 stored triggers cannot be posted")

@@ -85,7 +85,7 @@ def test_more_shards_make_no_more_series_and_the_worst_lag_counts() -> None:
 
 
 def test_triggers_are_counted_and_those_that_are_stuck_are_named() -> None:
-    zone, notices = Zone(), NoticesView(waiting=0, sent=0, failed=0, dead_total=0, dead=[])
+    zone, notices = Zone(), NoticesView(waiting=0, sent=0, failed=0)
     zone.change_replica("a/w0", notices=replace(notices, triggers=TriggersView(armed=9, due=3)))
     assert diagnose(zone.survey()) == []
     view = TriggersView(armed=9, due=3, stuck=2, named=[StuckTrigger("prod", "seat-1", "contact")])
@@ -116,7 +116,7 @@ def test_a_workers_totals_never_fall_when_shards_leave_and_return() -> None:
         replicas = [
             ReplicaView(shard, True, 0, 0, 1, 0, 0, [], [], "", 0, notices)
             for shard, sent in sent_by_shard.items()
-            for notices in [NoticesView(waiting=0, sent=sent, failed=0, dead_total=0, dead=[])]
+            for notices in [NoticesView(waiting=0, sent=sent, failed=0)]
         ]
         return meter.measure(WorkerView("a/w0/00", True, replicas)).totals["delivered"]
 

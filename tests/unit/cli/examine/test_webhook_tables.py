@@ -8,9 +8,8 @@ from rich.console import Console
 
 from presence_actors.actors.directory import Description, Inspection
 from presence_actors.cli.examine.tables import webhook_tables_of
-from presence_actors.core.ids import NodeId, NodeName, ShardId, UserId
-from presence_actors.core.instants import WallMs
-from presence_actors.core.views import DeadNotice, NoticesView, ReplicaView, WorkerView
+from presence_actors.core.ids import NodeId, NodeName, ShardId
+from presence_actors.core.views import NoticesView, ReplicaView, WorkerView
 
 
 def worker(*replicas: NoticesView | None) -> Inspection:
@@ -37,21 +36,9 @@ def worker(*replicas: NoticesView | None) -> Inspection:
     return Inspection(described, WorkerView(node, ready=True, replicas=views), [], [])
 
 
-def notices(*dead: DeadNotice, sent: int = 0) -> NoticesView:
+def notices(*, sent: int) -> NoticesView:
     """Return the webhook counters of one replica."""
-    return NoticesView(waiting=1, sent=sent, failed=16, dead_total=len(dead), dead=list(dead))
-
-
-def dead(user: str, at: int) -> DeadNotice:
-    """Return an abandoned notification."""
-    return DeadNotice(
-        id=f"id-{user}",
-        namespace="shop",
-        user=UserId(user),
-        status="online",
-        at=WallMs(at),
-        reason="status 410",
-    )
+    return NoticesView(waiting=1, sent=sent, failed=16)
 
 
 def shown(*inspections: Inspection | None) -> str:
@@ -65,21 +52,15 @@ def shown(*inspections: Inspection | None) -> str:
     return file.getvalue()
 
 
-def test_counts_are_summed_over_the_shards_and_the_dead_listed_by_their_time() -> None:
-    """The list has everything needed to update the app server manually."""
-    text = shown(worker(notices(dead("bob", 2_000), sent=3), notices(dead("alice", 1_000), sent=4)))
+def test_counts_are_summed_over_the_shards() -> None:
+    text = shown(worker(notices(sent=3), notices(sent=4)))
     assert [line.split() for line in text.splitlines() if "worker-0" in line] == [
-        ["│", "worker-0", "│", "2", "│", "7", "│", "32", "│", "2", "│"]
+        ["│", "worker-0", "│", "2", "│", "7", "│", "32", "│"]
     ]
-    assert text.index("shop/alice") < text.index("shop/bob")
-    for word in ("1970-01-01 00:00:01", "status 410", "id-alice", "online"):
-        assert word in text
 
 
 def test_workers_without_webhooks_or_without_a_response_are_tolerated() -> None:
-    """A cluster without webhooks shows zeros, and no list."""
+    """A cluster without webhooks shows zeros."""
     text = shown(worker(None, None), None)
     assert "worker-0" in text
     assert "worker-1" not in text
-    assert "dead" in text
-    assert "why" not in text

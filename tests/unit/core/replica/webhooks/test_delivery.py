@@ -2,10 +2,13 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.limits import (
     NOTIFICATION_ANSWER_MS_MAX,
     NOTIFICATION_PROBE_MS,
+    NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATIONS_IN_FLIGHT_MAX,
     NOTIFICATIONS_PER_LANE_MAX,
 )
@@ -39,9 +42,9 @@ class Sender:
         before = self.attempts
         for _ in range(span_ms // TICK_MS):
             self.now += TICK_MS
-            list(self.deliveries.take_timed_out(self.now))
+            self.deliveries.run_due(self.now)
             while self.waiting:
-                if self.deliveries.claim(key_of(user := self.waiting.pop(0)), self.now):
+                if self.deliveries.claim(key_of(user := self.waiting.pop(0))):
                     self._send(user)
             self.lanes.run_due(self.now, self._take_turn)
             while started := self.lanes.take_started():
@@ -117,13 +120,37 @@ def test_a_request_keeps_its_place_when_it_is_no_longer_wanted_but_not_for_ever(
     assert sender.run(TICK_MS) == NOTIFICATIONS_PER_LANE_MAX
 
 
-def test_a_pause_holds_for_all_tenants_and_then_ends() -> None:
-    sender = Sender()
-    sender.answer = {"retry_after_ms": 10_000}
+@pytest.mark.parametrize("asked_ms", [10_000, 86_400_000])
+def test_retry_after_holds_back_one_webhook_and_at_most_for_the_longest_pause(asked_ms) -> None:
+    sender, pause_ms = Sender(), min(asked_ms, NOTIFICATION_RETRY_MS_MAX)
+    sender.answer = {"retry_after_ms": asked_ms}
     sender.waiting.append("ann")
     sender.run(TICK_MS)
-    sender.answer, sender.known = {}, {"ann", "other/bob"}
-    sender.waiting.append("other/bob")
-    assert sender.run(10_000 - TICK_MS) == 0
-    assert sender.run(TICK_MS) == 2
-    assert sender.lanes.deadline() is None
+    sender.answer, sender.known = {}, {"ann", "bob"}
+    sender.waiting.append("bob")
+    sender.run(pause_ms - TICK_MS)
+    assert [*sender.accepted] == ["bob"]
+    sender.run(pause_ms // 4 + TICK_MS)
+    assert ([*sender.accepted], sender.lanes.deadline()) == (["bob", "ann"], None)
+
+
+def test_a_stream_of_failing_guests_does_not_starve_a_webhook_that_has_failed_for_long() -> None:
+    sender = Sender()
+    sender.waiting.append("ann")
+    sender.run(NOTIFICATION_RETRY_MS_MAX * 2)
+    sender.waiting += [f"guest-{index}" for index in range(1_000)]
+    sender.run(10_000)
+    sender.known.add("ann")
+    for second in range(2_000):
+        sender.waiting.append(f"later-{second}")
+        sender.run(1_000)
+    assert [*sender.accepted] == ["ann"]
+
+
+def test_a_webhook_that_is_no_longer_wanted_leaves_nothing_in_its_lane() -> None:
+    sender, users = Sender(), [f"user-{index}" for index in range(GUESTS)]
+    sender.waiting += users
+    sender.run(10_000)
+    for user in users:
+        sender.deliveries.drop(key_of(user))
+    assert (sender.run(10_000), sender.lanes.deadline()) == (0, None)

@@ -18,10 +18,8 @@ from presence_actors.core.events import (
     ReplicaEvent,
 )
 from presence_actors.core.limits import (
-    DEAD_NOTIFICATIONS_MAX,
     NOTIFICATION_ANSWER_MS_MAX,
     NOTIFICATION_RETRY_MS_MAX,
-    NOTIFICATION_SPAN_MS_MAX,
 )
 from presence_actors.core.messages import DURABLE, Worker
 from presence_actors.core.replica import ReplicaMachine
@@ -192,23 +190,17 @@ def test_a_late_acceptance_cancels_the_retry() -> None:
 
 
 @pytest.mark.slow
-def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
+def test_a_notification_that_keeps_failing_is_never_given_up() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     (notification,) = stage.waits(DEBOUNCE + 100)
-    attempts = 0
-    first_at = stage.at
-    while stage.machine.inspect().notices.dead_total == 0:
-        attempts += 1
+    for _ in range(attempts := 1_000):
         stage.answers(notification, taken=False, reason="503")
         stage.at += 2 * NOTIFICATION_RETRY_MS_MAX
         stage.happens(DeadlineReached())
-    assert stage.at - first_at >= NOTIFICATION_SPAN_MS_MAX
+    stage.answers(notification)
     view = stage.machine.inspect().notices
-    assert (view.dead_total, view.failed, view.sent) == (1, attempts, 0)
-    (dead,) = view.dead
-    assert (dead.user, dead.status, dead.reason) == ("alice", "online", "503")
-    assert len(view.dead) <= DEAD_NOTIFICATIONS_MAX
+    assert (view.failed, view.sent) == (attempts, 1)
 
 
 def test_a_notification_that_keeps_failing_is_shown_with_its_cause_until_it_is_accepted() -> None:
@@ -223,26 +215,16 @@ def test_a_notification_that_keeps_failing_is_shown_with_its_cause_until_it_is_a
     assert stage.machine.inspect().notices.failure is None
 
 
-def test_retry_after_pauses_all_notifications() -> None:
+def test_retry_after_pauses_only_its_notification() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     (notification,) = stage.waits(DEBOUNCE + 100)
     stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, retry_after_ms=60_000))
     stage.writes(unstamped(entry("bob", topic="default/user:bob")))
-    assert stage.waits(59_000) == []
-    assert {one.user for one in stage.waits(5_000)} == {"alice", "bob"}
-
-
-@pytest.mark.slow
-def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
-    stage = Notifier()
-    stage.writes(ALICE)
-    (notification,) = stage.waits(DEBOUNCE + 100)
-    stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, reason="410", is_gone=True))
-    stage.writes(unstamped(end(ALICE, written=2)))
-    assert stage.waits(10 * NOTIFICATION_ANSWER_MS_MAX) == []
-    assert [dead.reason for dead in stage.machine.inspect().notices.dead] == ["410"]
-    assert stage.machine.inspect().notices.failure == "410"
+    (bobs,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(bobs)
+    assert (bobs.user, stage.waits(55_000)) == ("bob", [])
+    assert stage.waits(20_000) == [notification]
 
 
 def test_a_replica_without_webhooks_sends_no_notifications() -> None:
@@ -276,15 +258,14 @@ def test_a_number_that_a_file_has_for_another_status_is_followed_by_a_greater_on
     assert again == ([] if status == "online" else [("online", first.number + 1)])
 
 
-def test_the_last_offline_of_a_forgotten_user_keeps_a_pause_and_leaves_no_record() -> None:
+def test_the_last_offline_of_a_forgotten_user_is_retried_and_leaves_no_record() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     (online,) = stage.waits(DEBOUNCE + 100)
     stage.happens(NoticeAnswered(SHARD, online.id, taken=False, retry_after_ms=5_000))
     marker = Marker(WALL + stage.at, b"secret")
     stage.operates(durable=[marker_row("default", "alice", marker, kept_ms=10**9)])
-    assert stage.waits(4_900) == []
-    (last,) = stage.waits(1_200)
+    (last,) = stage.waits(DEBOUNCE + 1_200)
     assert (last.status, last.previous, last.at) == ("offline", "online", marker.at)
     assert last.number > online.number
     stage.answers(last, taken=False)
