@@ -153,7 +153,7 @@ export interface MessageEvent<P = Json> {
   payload?: P
   /** The sender, set by the gateway. Absent for HTTP senders and invisible Supabase clients. */
   user?: string
-  /** The sender's device: the `ref` that its entry in this room has. Older gateways omit it. */
+  /** The sender's device: the `ref` that its entry in this room has. */
   ref?: string
 }
 

@@ -28,8 +28,6 @@ export { LoggedOut, PresenceError }
 
 /** The minimum time between two reports of activity. */
 const ACTIVITY_MS = 60_000
-const NO_MESSAGES = "this gateway's release has no messages or typing; upgrade it"
-const NO_INTENT = "this gateway's release does not tell a user's own intent; upgrade it"
 
 class Client extends Emitter {
   #options
@@ -235,9 +233,7 @@ class Client extends Emitter {
       const message = `updateIntent changes only text and emoji; set ${other} with setIntent`
       return Promise.reject(new PresenceError({ code: "bad_frame", message }))
     }
-    const answer = this._request({ type: AMEND, text, emoji })
-    this.#checkOwn()
-    return answer
+    return this._request({ type: AMEND, text, emoji })
   }
 
   close() {
@@ -290,19 +286,9 @@ class Client extends Emitter {
 
   /** Send a frame on this connection or never. Resolve with whether the gateway accepted it. */
   async _once(frame) {
-    if (this._connection.isOpen && !this.welcome.caps?.includes("messages")) {
-      throw new PresenceError({ code: "unknown_type", message: NO_MESSAGES })
-    }
     const answer = await this.#requests.askOnce(frame)
     if (answer?.code) throw this.#errorOf(answer)
     return !!answer
-  }
-
-  /** Stop waiting for the own intent if this gateway will never tell it. */
-  #checkOwn() {
-    if (!this._connection.isOpen || this.welcome.caps?.includes("own")) return
-    this.intent = undefined
-    this.#requests.answerAll({ code: "unknown_type", message: NO_INTENT }, AMEND)
   }
 
   /** Drop what belongs to a connection that has ended. A refusal fails all pending requests. */
@@ -558,7 +544,6 @@ class Client extends Emitter {
     this.#restate()
     this.#refreshes.connect()
     this.activities._send()
-    this.#checkOwn()
   }
 
   /** Resend the desired state, with the requests for each room merged. Each gets its answer. */

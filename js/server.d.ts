@@ -217,8 +217,6 @@ export class Backend {
    * request is forged, altered, or more than 5 minutes old.
    */
   readWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<WebhookEvent>
-  /** As `readWebhook`, for a receiver that gets only changes of status. It refuses the webhook of a trigger. */
-  verifyWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<StatusChange>
 
   /** Return the status of any number of users, in their order and by their given spelling. */
   statuses(users: Names): Promise<Map<string, Status>>
@@ -302,10 +300,9 @@ export class Backend {
   whenGone(id: string, options: TriggerTarget & { afterMs?: number }): Promise<void>
   /**
    * End the trigger that has this id, user and room. Its webhook may be under way. Resolves with whether
-   * one was armed. If not, it has fired, was cancelled before, or has other names. A server of release
-   * 0.4.0 does not say, and the result is then null. The type is `any`, since code for 0.4.0 takes it as `void`.
+   * one was armed. If not, it has fired, was cancelled before, or has other names.
    */
-  cancelWhenGone(id: string, options: TriggerTarget): Promise<any>
+  cancelWhenGone(id: string, options: TriggerTarget): Promise<boolean>
   /** List the armed triggers that match all given names, and what each waits for, in no particular order. */
   triggers(options?: { user?: string; room?: string; id?: string }): Listing<Trigger>
 }

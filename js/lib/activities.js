@@ -6,7 +6,6 @@ import { resendMs } from "./time.js"
 
 const ACTIVITIES_MAX = 4
 const ACTIVITY_BYTES_MAX = 512
-const NO_ACTIVITIES = "this gateway's release has no activities; upgrade it"
 
 export class Activities {
   #requests
@@ -96,8 +95,7 @@ export class Activities {
       // A later value has taken over the promise.
       if (this.#pending.get(name) !== change) continue
       this.#pending.delete(name)
-      const message = answer.code === "unknown_type" ? NO_ACTIVITIES : answer.message
-      if (answer.code) change.reject(new PresenceError({ ...answer, message }))
+      if (answer.code) change.reject(new PresenceError(answer))
       else change.resolve()
     }
     this.#state = "ready"

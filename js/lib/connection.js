@@ -668,8 +668,6 @@ export class Connection {
    * @param {Socket} socket
    */
   #onWelcome(welcome, socket) {
-    // Gateways of earlier releases do not check the user.
-    if (this.welcome && welcome.user !== this.welcome.user) return this.#leaveOtherUser()
     if (this.tokens.noteWelcome(socket === this.#socket)) this.#owner.onNewToken()
     if (socket === this.#attempt) {
       const resumed = this.welcome?.session === welcome.session

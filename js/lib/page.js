@@ -5,7 +5,7 @@
 
 import { claimsOf } from "./credentials.js"
 
-/** @typedef {import("./connection.js").Handover & { owner?: string, rank?: number }} Stored */
+/** @typedef {import("./connection.js").Handover & { owner: string, rank: number }} Stored */
 
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
 
@@ -29,8 +29,8 @@ const ownerOf = (token) => {
 const changeStored = (url, change) => {
   const key = `presence-actors ${url}`
   try {
-    // Earlier releases store a single one, without an owner.
-    const before = [JSON.parse(sessionStorage.getItem(key) ?? "[]")].flat()
+    /** @type {Stored[]} */
+    const before = JSON.parse(sessionStorage.getItem(key) ?? "[]")
     const after = change(before.filter(({ until }) => until >= Date.now()))
     if (after.length) sessionStorage.setItem(key, JSON.stringify(after))
     else sessionStorage.removeItem(key)
@@ -56,7 +56,7 @@ export const followPage = (connection, wake, roomLingerMs) => {
     let found
     owner = ownerOf(token)
     changeStored(connection.firstUrl, (all) => {
-      const own = all.filter((one) => (one.owner ?? owner) === owner)
+      const own = all.filter((one) => one.owner === owner)
       found = own.find((one) => one.rank === rank) ?? own[0]
       return all.filter((one) => one !== found)
     })

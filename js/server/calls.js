@@ -2,7 +2,7 @@
 
 import { baseUrl, checkTimeout, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns, warnOfUndefined } from "./arguments.js"
 import { follow } from "./changes.js"
-import { UsageError, WebhookRefused } from "./errors.js"
+import { UsageError } from "./errors.js"
 import { Gateways } from "./gateways.js"
 import { webhookVerifiers } from "./keys.js"
 import { Listing, roomOf, statusOf, withoutNulls } from "./results.js"
@@ -72,16 +72,6 @@ export class Backend {
   async readWebhook(request, body) {
     if (!this.#verifiers.length) throw new UsageError("the backend has no key for webhooks; give webhookKey")
     return read(this.#verifiers, request, body)
-  }
-
-  /** @type {Api["verifyWebhook"]} */
-  async verifyWebhook(request, body) {
-    const event = await this.readWebhook(request, body)
-    if (event.type === "presence.gone") {
-      throw new WebhookRefused("the webhook is a presence.gone, and verifyWebhook returns only status changes; call readWebhook instead")
-    }
-    const { type: _, ...change } = event
-    return change
   }
 
   // Reads.
@@ -301,8 +291,7 @@ export class Backend {
   /** @type {Api["cancelWhenGone"]} */
   async cancelWhenGone(id, options) {
     const path = `${triggerPath(id)}?${queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")}`
-    const { ended = null } = await this.#command("DELETE", path, "trigger")
-    return ended
+    return (await this.#command("DELETE", path, "trigger")).ended
   }
 
   /** @type {Api["triggers"]} */

@@ -13,20 +13,10 @@ const BEST_FIRST = ["complete", "partial", "starting"]
 export const withoutNulls = (fields) => /** @type {T} */ (Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== null && value !== undefined)))
 
 /**
- * Return a status or a change with the flag `certain`, which gateways before 0.3.0 do not send.
- * @template {{ status: string, as_of?: number }} T
- * @param {T} fields
- */
-export const withCertainty = (fields) => {
-  const known = withoutNulls(fields)
-  return { ...known, certain: known.as_of === undefined && known.status !== "unreachable" && known.status !== "unknown" }
-}
-
-/**
  * @param {Api.Status & { type?: string }} frame
  * @returns {Api.Status}
  */
-export const statusOf = ({ type: _, ...fields }) => withCertainty(fields)
+export const statusOf = ({ type: _, ...fields }) => withoutNulls(fields)
 
 /**
  * Return a room from its pages.

@@ -1,11 +1,11 @@
 // Verifies a webhook's request, and decodes its notification.
 
 import { messageOf, UsageError, WebhookRefused } from "./errors.js"
-import { withCertainty, withoutNulls } from "./results.js"
+import { withoutNulls } from "./results.js"
 
 /**
  * @import { Webhook } from "standardwebhooks"
- * @import { Gone, StatusChange, WebhookEvent, WebhookHeaders } from "../server.js"
+ * @import { WebhookEvent, WebhookHeaders } from "../server.js"
  */
 
 const HEADERS = ["webhook-id", "webhook-timestamp", "webhook-signature"]
@@ -99,8 +99,7 @@ const eventIn = (text) => {
     for (const [name, kind] of fields) {
       if (typeof data[name] !== kind) throw new TypeError(`its ${name} is no ${kind}`)
     }
-    if (type === "presence.gone") return { ...withoutNulls(/** @type {Gone} */ (data)), type }
-    return { ...withCertainty(/** @type {StatusChange} */ (data)), type }
+    return { ...withoutNulls(data), type }
   } catch (error) {
     throw new WebhookRefused(`the body is signed, but is no status change and no trigger: ${messageOf(error)}`)
   }

@@ -59,7 +59,7 @@ const socketsOf = (gateway) =>
       if (isNew) gateway.hellos.push(hello)
       const code = hello.token === gateway.revoked ? "unauthorized" : gateway.greets
       if (code === "ok") {
-        this.tell({ ...WELCOME, heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: Date.now(), caps: gateway.caps })
+        this.tell({ ...WELCOME, heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: Date.now(), caps: ["messages", "own"] })
       } else if (code !== "silent") {
         this.tell({ type: "err", code, message: "no" })
         if (isNew) queueMicrotask(() => this.onclose({ code: 4401 }))
@@ -92,7 +92,7 @@ const mapValues = (object, valueOf) =>
 const play = async (steps, mock) => {
   mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_764_000_000_000 })
   mock.method(performance, "now", () => Date.now())
-  const gateway = { caps: ["messages", "own"], activities: "ok", greets: "ok", sent: [], hellos: [] }
+  const gateway = { activities: "ok", greets: "ok", sent: [], hellos: [] }
   const appState = new AppState()
   const options = { WebSocket: socketsOf(gateway), random: () => 0.5, appState, background: "leave" }
   let [tokens, tokenMs] = [0, 0]
@@ -148,7 +148,7 @@ const play = async (steps, mock) => {
       const index = outcomes.push("pending") - 1
       calls[name](...given, step.permit && { permit }).then(
         () => (outcomes[index] = "ok"),
-        ({ code }) => (outcomes[index] = code === "unknown_type" ? "unsupported" : "failed"),
+        () => (outcomes[index] = "failed"),
       )
     },
     backend: (name) => (backend = BACKENDS[name]),
@@ -160,8 +160,8 @@ const play = async (steps, mock) => {
       Object.assign(gateway, { failures: [...failures] }).socket.onclose({ code: 1006 })
       while (gateway.failures.length) await pass(STEP_MS)
     },
-    outage: async (ms, { caps = gateway.caps }) => {
-      Object.assign(gateway, { isDown: true, caps }).socket.onclose({ code: 1006 })
+    outage: async (ms) => {
+      Object.assign(gateway, { isDown: true }).socket.onclose({ code: 1006 })
       await pass(ms)
       gateway.isDown = false
       while (!client.connected && !client.ended) await pass(STEP_MS)

@@ -104,15 +104,6 @@ test("a refused message is reported, and the device stays in the room", async ()
   assert.deepEqual([refused, room.meta], [["forbidden", "bad_frame", "too_big"], { mood: "calm" }])
 })
 
-test("an older gateway gets no new frame, and the error says why", async () => {
-  const { peer, room, refused } = await inLobby({})
-  room.onMessage("cursor", () => {})
-  await assert.rejects(room.send("cursor"), { code: "unknown_type", message: /no messages or typing; upgrade/ })
-  await peer.tell({ type: "diff", topic, joins: [entry("bob")] })
-  assert.deepEqual([peer.said(), refused, room.entries.size], [[], ["unknown_type", "unknown_type"], 1])
-  assert.deepEqual(types(await peer.returns(CAPS)), ["sub", "listen"])
-})
-
 test("keystrokes send once in 3 s, and a stop only while they are shown", async () => {
   const { peer, room } = await inLobby()
   const { keystroke, stop } = room.typing

@@ -123,12 +123,6 @@ test("two clients of one user are told apart by the order in which the page make
   assert.deepEqual([(await next[1].open()).session, (await next[0].open()).session], ["s1", "s0"])
 })
 
-test("a page continues the session that the client of an earlier release has left", async () => {
-  sessionStorage.setItem("presence-actors ws://one/ws", JSON.stringify({ session: "old", resume: 3, until: Date.now() + 1 }))
-  const { session, resume } = await load().open()
-  assert.deepEqual([session, resume], ["old", 5])
-})
-
 test("a page from a file is told an option that the service takes", async () => {
   for (const origin of ["file://", "null"]) {
     globalThis.location = { origin }

@@ -20,8 +20,8 @@ interface Seat {
 
 const presence = new Backend(["https://a.example", "https://b.example"], { key: process.env.KEY, webhookKey: Buffer.alloc(32), fetch })
 
-export const inNext = (request: Request): Promise<StatusChange> => presence.verifyWebhook(request)
-export const inNode = (request: IncomingMessage, body: Buffer) => presence.verifyWebhook(request.headers, body)
+export const inNext = (request: Request) => presence.readWebhook(request)
+export const inNode = (request: IncomingMessage, body: Buffer) => presence.readWebhook(request.headers, body)
 
 // An app's tests may write a change of their own.
 export const madeUp: StatusChange = { namespace: "n", user: "u", status: "away", previous: "online", number: 1, at: 1, certain: true }
@@ -31,8 +31,6 @@ export async function triggers(request: Request, perhaps: string | undefined) {
   await presence.token("eve", { visibleIn: ["table-*"] })
   await presence.whenGone("seat", { user: "eve", room: "table-1", afterMs: 30_000 })
   if (await presence.cancelWhenGone("game", { room: "table-1" })) console.log("ended")
-  const cancel: () => Promise<void> = () => presence.cancelWhenGone("game", { room: "table-1" })
-  await cancel()
   // @ts-expect-error A trigger waits for something.
   await presence.whenGone("seat", { afterMs: 30_000 })
   // @ts-expect-error The user may be missing.

@@ -86,7 +86,7 @@ class _Blocks(msgspec.Struct, frozen=True):
 
 
 class _Cancelled(msgspec.Struct, frozen=True):
-    ended: bool | None = None
+    ended: bool
 
 
 class _Done(msgspec.Struct, frozen=True):
@@ -238,14 +238,6 @@ class Signer:
             WebhookRefused: The request is forged, altered, or more than 5 minutes old.
         """
         return webhooks.read(self._receiver_keys(), headers, _bytes(body, "body"), time.time())
-
-    def verify_webhook(self, headers: webhooks.Headers, body: bytes | str) -> webhooks.StatusChange:
-        """Do what `read_webhook` does, for a receiver that gets only changes of status.
-
-        Raises:
-            WebhookRefused: As there, and also for the webhook of a trigger.
-        """
-        return webhooks.verify(self._receiver_keys(), headers, _bytes(body, "body"), time.time())
 
     def _receiver_keys(self) -> Sequence[bytes]:
         keys = self._gateways.access.webhook_keys
@@ -505,7 +497,7 @@ class AsyncBackend(Signer):
             "device": device,
             "lease": lease,
         }
-        if profile:  # Earlier releases refuse the field, even if it is null.
+        if profile:
             body["profile"] = checked_profile(profile)
         call = Call("PUT", _session_path(user, session), (Scope.PUBLISH,), body)
         return await self._gateways.ask(call, HttpSession)
@@ -623,11 +615,11 @@ class AsyncBackend(Signer):
         *,
         user: str | None = None,
         room: str | None = None,
-    ) -> bool | None:
+    ) -> bool:
         """End the trigger that has this id, user and room. Its webhook may be under way.
 
         Return whether one was armed. If not, it has fired, was cancelled before, or has other
-        names. A server of release 0.4.0 does not say, and the result is then None.
+        names.
         """
         path = f"{_trigger_path(id)}?{'&'.join(_query(_awaited(user, room)))}"
         return (await self._gateways.ask(Call("DELETE", path, (Scope.TRIGGER,)), _Cancelled)).ended

@@ -12,7 +12,7 @@ from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import PresenceError
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["Gone", "Headers", "StatusChange", "WebhookRefused", "read", "verify"]
+__all__ = ["Gone", "Headers", "StatusChange", "WebhookRefused", "read"]
 
 #: How far a request's time may be from ours, as in the libraries of Standard Webhooks.
 _TOLERANCE_S: Final = 300
@@ -53,10 +53,6 @@ class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
     certain: bool = True
     #: How an `offline` user has left, such as `left` or `timeout`, if the service knows.
     reason: str | None = None
-
-    def __post_init__(self) -> None:
-        if self.as_of is not None:  # A service of 0.2.0 sends no `certain`.
-            msgspec.structs.force_setattr(self, "certain", False)  # noqa: FBT003  # a value
 
 
 class Gone(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,14 +110,3 @@ def read(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -> 
         raise WebhookRefused(
             f"the body is signed, but is no status change and no trigger: {error}"
         ) from error
-
-
-def verify(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -> StatusChange:
-    """Do what `read` does, but refuse the webhook of a trigger."""
-    event = read(keys, headers, body, now_s)
-    if isinstance(event, Gone):
-        raise WebhookRefused(
-            "the webhook is a presence.gone, and verify_webhook returns only status changes; "
-            "call read_webhook instead"
-        )
-    return event

@@ -72,7 +72,7 @@ from presence_actors.core.session.interface import (
     Tell,
     TellIntent,
 )
-from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, NO_OWN_INTENT, in_parts
+from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, in_parts
 from presence_actors.core.vocabulary import (
     Activity,
     Amend,
@@ -476,7 +476,6 @@ class PresenceClient:
 
         Raises:
             UsageError: The name or the data exceeds a limit, or the device has 4 other activities.
-            RemoteProtocolError: The gateway is too old for this.
         """
         await self.ask(Activity(name=name, data=dict(data) if isinstance(data, Mapping) else data))
 
@@ -513,20 +512,11 @@ class PresenceClient:
 
         None keeps a field, and "" clears it. The call waits until the gateway knows the intent. If
         another device sets an intent at the same time, that intent wins.
-
-        Raises:
-            RemoteProtocolError: The gateway is too old for this.
         """
         await self.ask(Amend(text=text, emoji=emoji))
 
     def intents(self) -> EventStream[OwnIntent]:
-        """Return a new stream of this user's intent: as soon as it is known, and on each change.
-
-        Raises:
-            RemoteProtocolError: The gateway is too old for this.
-        """
-        if self.machine.lacks_intent:
-            raise self._refusal(NO_OWN_INTENT, "intents")
+        """Return a new stream of this user's intent: as soon as it is known, and on each change."""
         stream: EventStream[OwnIntent] = EventStream("own intent")
         if self.intent is not None:
             stream.put(self.intent)
@@ -897,7 +887,7 @@ class PresenceClient:
 
 def _is_read(held: Room | Watch) -> bool:
     """Return whether the application has ever asked a room or watch for an event."""
-    return held.stream._was_read  # noqa: SLF001  # a public member would be released
+    return held.stream._was_read  # noqa: SLF001  # not for applications
 
 
 def _names_of(users: Iterable[str]) -> list[str]:

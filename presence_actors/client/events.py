@@ -147,8 +147,8 @@ class Message(msgspec.Struct, frozen=True):
     payload: object
     #: The sender, as the gateway has verified it. None for HTTP and some Supabase senders.
     user: str | None
-    #: With `user`: the sending device, as the key of its entry in `Room.entries`. None if a server
-    #: on the way is too old. Equality ignores it, so that a test can spell out what it expects.
+    #: With `user`: the sending device, as the key of its entry in `Room.entries`. Equality ignores
+    #: it, so that a test can spell out what it expects.
     ref: str | None = None
 
     def __eq__(self, other: object) -> bool:

@@ -131,11 +131,7 @@ class Room:
         return list(self._session.machine.typists(self.topic))
 
     async def listen(self) -> None:
-        """Add `Message` and `Typing` to the room's events, also after reconnects.
-
-        Raises:
-            RemoteProtocolError: The gateway is too old for messages.
-        """
+        """Add `Message` and `Typing` to the room's events, also after reconnects."""
         self._require_open()
         await self._session.ask(Listen(topic=self.topic))
 
@@ -159,7 +155,6 @@ class Room:
         Raises:
             UsageError: The message is invalid, or the permission `say` is missing.
             Unavailable: The client is reconnecting or sends too much. Nothing is sent later.
-            RemoteProtocolError: The gateway is too old for messages.
         """
         self._require_open()
         if type(throttle_ms) is not int or throttle_ms < 0:

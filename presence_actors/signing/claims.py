@@ -31,7 +31,7 @@ LIFETIME_RULE: Final = (
 )
 
 AUDIENCE: Final = "presence"
-#: No key of `rooms`, since that would restrict a token, and release 0.3.0 would refuse it.
+#: No key of `rooms`, since that would restrict a token.
 KEEP_CLAIM: Final = "presence_keep"
 VISIBLE_CLAIM: Final = "presence_visible_in"
 DEFAULT_NAMESPACE: Final = Namespace("default")

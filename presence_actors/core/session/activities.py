@@ -22,10 +22,6 @@ __all__ = ["ACTIVITY_ID", "DeviceActivities"]
 ACTIVITY_ID: Final = "activity"
 
 _RETRY_MS_MIN: Final = 1_000
-_UNSUPPORTED: Final = Err(
-    code=ErrorCode.UNKNOWN_TYPE,
-    message="this gateway's release has no activities; upgrade it. Presence is unaffected",
-)
 _TOO_MANY: Final = Err(
     code=ErrorCode.TOO_MANY,
     message=f"a session may have {ACTIVITIES_PER_SESSION_MAX} activities: clear one",
@@ -89,8 +85,6 @@ class DeviceActivities:
             self._accepted.pop(change.name, None)
         elif isinstance(answer, Ok):
             self._accepted[change.name] = change.data
-        if isinstance(answer, Err) and answer.code is ErrorCode.UNKNOWN_TYPE:
-            answer = _UNSUPPORTED
         return [Resolve(request, answer) for request in change.requests]
 
     def requeue(self) -> None:

@@ -77,7 +77,6 @@ from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
 from presence_actors.core.vocabulary import (
     OTHER_USER,
-    OWN_CAP,
     Activity,
     Amend,
     Bye,
@@ -312,11 +311,6 @@ class SessionMachine:
     def intent(self) -> OwnIntent | None:
         """The own user's intent as a gateway last told it, or None if it is unknown."""
         return self._requests.own
-
-    @property
-    def lacks_intent(self) -> bool:
-        """Whether the session is at a gateway that is too old to tell the intent."""
-        return self._requests.lacks_own
 
     def who(self, topic: str) -> dict[UserId, list[Entry]]:
         """Return the users in a watched room, each with their devices."""
@@ -708,8 +702,6 @@ class SessionMachine:
         self._token_refresh.note(welcome.token_ms, now.instant)
         if self._phase is not Phase.GREETING:
             return []
-        if self._handshake.user not in (None, welcome.user):
-            return self._leave(CloseCode.KICKED, OTHER_USER)  # Earlier releases do not check.
         closed: list[SessionEffect] = []
         if self._has_fallback:
             self._has_fallback = False
@@ -727,8 +719,6 @@ class SessionMachine:
         self._heartbeat.note_sent(now.instant)
         restated = self._permits.restate(now.instant)
         self._requests.awaits_permits = self._permits.is_holding
-        if OWN_CAP not in welcome.caps:
-            restated += self._requests.note_older_gateway()
         restated += self._requests.restate(
             resumed=resumed,
             reported_status=self._handshake.reported_status(self._used_at),

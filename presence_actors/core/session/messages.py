@@ -30,7 +30,6 @@ from presence_actors.core.session.interface import (
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX
 from presence_actors.core.session.typists import Keystrokes, Typists
 from presence_actors.core.vocabulary import (
-    MESSAGES_CAP,
     Err,
     ErrorCode,
     Listen,
@@ -50,10 +49,6 @@ ID_PREFIX: Final = "m"
 _RETRY_MS_MIN: Final = 1_000
 _TEMPORARY: Final = (ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED)
 _DONE: Final = Ok(id=0)
-_UNSUPPORTED: Final = Err(
-    code=ErrorCode.UNKNOWN_TYPE,
-    message="this gateway's release has no messages or typing; upgrade it. Presence is unaffected",
-)
 _NOT_SENT: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="the client is reconnecting, so the message was not sent"
 )
@@ -98,7 +93,6 @@ class Messages:
         self.typists = Typists()
         self._keystrokes = Keystrokes()
         self._user: UserId | None = None
-        self._is_supported = True
         self._ids = map(f"{ID_PREFIX}{{}}".format, count(1))
         self._wanted: dict[str, _Listening] = {}
         #: The rooms with a `listen` on the current connection, each with its id until the answer.
@@ -139,8 +133,6 @@ class Messages:
         is_plain = is_typing is None and not throttle_ms
         if not is_ready:
             return [Resolve(request, _NOT_SENT if is_plain else _DONE)]
-        if not self._is_supported:
-            return [Resolve(request, _UNSUPPORTED)]
         if is_plain:
             if len(self._unanswered) >= REQUESTS_PENDING_MAX:
                 return [Resolve(request, _TOO_MANY)]
@@ -210,7 +202,7 @@ class Messages:
 
     def note_welcome(self, welcome: Welcome) -> None:
         """Record a new connection, on which `advance` listens again."""
-        self._user, self._is_supported = welcome.user, MESSAGES_CAP in welcome.caps
+        self._user = welcome.user
         self._changed = dict.fromkeys(self._wanted)
 
     def note_disconnected(self, error: Err = _UNANSWERED) -> list[SessionEffect]:
@@ -258,13 +250,8 @@ class Messages:
         if topic in self._sent:
             del self._sent[topic]
             return [Say(Unlisten(topic=topic))]
-        if self._is_supported:
-            self._sent[topic] = frame = next(self._ids)
-            return [Say(Listen(topic=topic, id=frame))]
-        if not self._wanted[topic].is_standing:
-            return self._drop(topic, _UNSUPPORTED)
-        # It stays wanted, because the next gateway of a rolling restart may be newer.
-        return [*self._report(topic, _UNSUPPORTED), *self._settle(topic, _UNSUPPORTED)]
+        self._sent[topic] = frame = next(self._ids)
+        return [Say(Listen(topic=topic, id=frame))]
 
     def _settle(self, topic: str, answer: Ok | Err) -> list[SessionEffect]:
         """Answer the requests to listen in a room."""

@@ -46,7 +46,6 @@ from presence_actors.core.vocabulary import (
 
 __all__ = [
     "NAMES_PER_SUB_MAX",
-    "NO_OWN_INTENT",
     "REQUESTS_PENDING_MAX",
     "TOO_MANY_PENDING",
     "Request",
@@ -68,11 +67,6 @@ NAMES_PER_SUB_MAX: Final = 50
 
 #: Temporary refusals, after which a standing request is retried.
 _TEMPORARY: Final = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.RATE_LIMITED})
-
-NO_OWN_INTENT: Final = Err(
-    code=ErrorCode.UNKNOWN_TYPE,
-    message="this gateway's release cannot read or update a user's own intent; upgrade it",
-)
 
 _START: Final = Instant(0)
 
@@ -143,8 +137,6 @@ class Requests:
         self.own: OwnIntent | None = None
         #: Whether the current connection has told it. Until then, an `Amend` waits.
         self._is_own_told = False
-        #: Whether the current connection is to a gateway that never will.
-        self.lacks_own = False
 
     @property
     def rooms(self) -> list[str]:
@@ -265,11 +257,6 @@ class Requests:
         self.own, self._is_own_told = own, True
         return told if self._awaits_retry else [*told, *self.send_unsent()]
 
-    def note_older_gateway(self) -> list[SessionEffect]:
-        """Record that the new connection tells no intent, and fail what waits for it."""
-        self.own, self.lacks_own = None, True
-        return [Resolve(request, NO_OWN_INTENT) for request in self._take_unsent_amends()]
-
     def _awaits_own(self, flight: _InFlight) -> bool:
         return isinstance(flight.message, Amend) and not self._is_own_told
 
@@ -374,7 +361,7 @@ class Requests:
 
     def note_disconnected(self) -> None:
         """Record that the connection was lost, along with all answers in flight."""
-        self._is_own_told = self.lacks_own = False
+        self._is_own_told = False
         self._suspended.clear()
         for flight in self._flights.values():
             flight.repeated = flight.repeated or flight.sent
@@ -637,8 +624,6 @@ class Requests:
                 return Err(
                     code=ErrorCode.NOT_JOINED, message=f"{topic} is not joined: join it first"
                 )
-            case Amend() if self.lacks_own:
-                return NO_OWN_INTENT
             case Sub(topics=topics, users=users) if not self._presence.has_space(topics, users):
                 return Err(
                     code=ErrorCode.TOO_MANY,

@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from presence_actors import LoggedOut, Quality, Refused, RemoteProtocolError, UsageError, connect
+from presence_actors import LoggedOut, Quality, Refused, UsageError, connect
 from presence_actors.client.connector import Connector
 from presence_actors.errors import Unavailable
 
@@ -81,7 +81,7 @@ class Gateway(Connector):
 
     def __init__(self, *arguments, **options) -> None:
         super().__init__(*arguments, **options)
-        self.caps, self.down_until, self.activities = ["messages", "own"], 0, "ok"
+        self.down_until, self.activities = 0, "ok"
         self.sent, self.hellos, self.accepted, self.permitted = [], [], set(), {}
         self.failures, self.greets, self.revoked = [], "ok", None
 
@@ -108,7 +108,7 @@ class Gateway(Connector):
         if code == "ok":
             spans = {"heartbeat_ms": 25_000, "lease_ms": 60_000, "grace_ms": 15_000}
             session = {"session": "s1", "user": "alice", "resume": hello.get("resume", 0)}
-            gateway = {"gateway": "g", "caps": self.caps, "grace_gateway_ms": 30_000}
+            gateway = {"gateway": "g", "caps": ["messages", "own"], "grace_gateway_ms": 30_000}
             self.tell(type="welcome", server_ms=server_ms(), since=1, **spans, **session, **gateway)
         elif code != "silent":
             self.tell(type="err", code=code, message="no")
@@ -220,7 +220,7 @@ class Case:
                 case {"backend": mode}:
                     self.backend.mode = mode
                 case {"outage": span_ms}:
-                    await self._outage(span_ms, step.get("caps", self.gateway.caps))
+                    await self._outage(span_ms)
                 case {"attempts": failures}:
                     await self._fail_attempts(failures)
                 case {"token": span_ms}:
@@ -248,8 +248,8 @@ class Case:
         while self.gateway.failures:  # noqa: ASYNC110  # as the table says
             await asyncio.sleep(0.1)
 
-    async def _outage(self, span_ms: int, caps: list[str]) -> None:
-        self.gateway.down_until, self.gateway.caps = server_ms() + span_ms, caps
+    async def _outage(self, span_ms: int) -> None:
+        self.gateway.down_until = server_ms() + span_ms
         self.gateway.socket.hang_up(1006)
         await asyncio.sleep(0.001 + span_ms / 1_000)
         async with asyncio.timeout(120):
@@ -305,10 +305,7 @@ class Case:
 def outcome(call: asyncio.Task) -> str:
     if not call.done():
         return "pending"
-    error = call.exception()
-    if isinstance(error, RemoteProtocolError) and error.code == "unknown_type":
-        return "unsupported"
-    return "ok" if error is None else "failed"
+    return "ok" if call.exception() is None else "failed"
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -13,7 +13,6 @@ from presence_actors import (
     Count,
     Message,
     Refused,
-    RemoteProtocolError,
     Typing,
     UsageError,
     connect,
@@ -21,7 +20,6 @@ from presence_actors import (
 from presence_actors.client import blocking
 from presence_actors.signing.tokens import mint, mint_permit
 from presence_actors.wire.native import SUBPROTOCOL
-from tests.integration.client.conftest import Cluster
 from tests.integration.client.test_permits import KEY, first
 from tests.integration.quick_zone import QuickZone
 
@@ -156,14 +154,3 @@ async def test_the_blocking_client_has_messages_typing_and_counts() -> None:
 
     async with QuickZone() as cluster:
         await asyncio.to_thread(program, cluster.urls)
-
-
-async def test_an_older_gateway_gives_a_clear_error_and_presence_goes_on(cluster: Cluster) -> None:
-    async with cluster(1) as (older,), connect(older.url, "dev:alice") as alice:
-        room = await alice.join("lobby")
-        for call in (room.listen(), room.send("wave"), room.keystroke()):
-            with pytest.raises(RemoteProtocolError, match="no messages or typing; upgrade"):
-                await call
-        await room.update(mood="fine")
-        await room.leave()
-        assert not {type(one).__name__ for one in older.received} & {"Listen", "Speak"}

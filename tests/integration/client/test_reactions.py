@@ -38,7 +38,7 @@ ANSWERS = {
         "x" * 72_000,
     ],
     "It returns an expired or revoked token": ["expired", "revoked"],
-    "It returns a token of another user or namespace": ["ben", "ben-at-an-older-gateway"],
+    "It returns a token of another user or namespace": ["ben"],
     "It raises `LoggedOut`": ["log out"],
 }
 #: The `err` that a gateway sends before it closes.
@@ -88,11 +88,11 @@ async def serve(case: Case, request: web.Request) -> web.WebSocketResponse:
     socket = web.WebSocketResponse(protocols=[SUBPROTOCOL])
     await socket.prepare(request)
 
-    async def welcome(user: str = "ann", **more: int) -> None:
+    async def welcome(**more: int) -> None:
         # The grace period sets how long the client waits for a function that hangs.
         grace_ms = 2_000 if case.answer == "hang" else 60_000
         times = dict.fromkeys(["heartbeat_ms", "lease_ms", "grace_gateway_ms", "since"], 60_000)
-        frame = {"type": "welcome", "session": "s", "user": user, "resume": 0, "gateway": "g"}
+        frame = {"type": "welcome", "session": "s", "user": "ann", "resume": 0, "gateway": "g"}
         await socket.send_json({**frame, **times, **more, "server_ms": 1, "grace_ms": grace_ms})
 
     refuse = partial(refuse_on, request, socket)
@@ -112,8 +112,8 @@ async def serve(case: Case, request: web.Request) -> web.WebSocketResponse:
         await refuse(None, 1006)
     elif token == "ben":
         await refuse(None, 4403)
-    elif token.startswith(("ann", "ben")) and token not in case.refused:
-        await welcome(token[:3])
+    elif token.startswith("ann") and token not in case.refused:
+        await welcome()
         await refuse(None, BACK)
     else:
         await refuse("token_expired" if token == "expired" else "unauthorized", 4401)
@@ -174,7 +174,7 @@ def check_table(client) -> None:
                 ]
             )
 
-    assert len(played) == 64
+    assert len(played) == 62
     assert list(zip(names, asyncio.run(story()), strict=True)) == list(
         zip(names, expected, strict=True)
     )

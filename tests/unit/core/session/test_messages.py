@@ -51,9 +51,8 @@ class Talker(Harness):
         super().__init__()
         self.arrives()
 
-    def arrives(self, *, is_older: bool = False) -> list[SessionEffect]:
-        caps = [] if is_older else ["messages"]
-        return self.receives(replace(welcome(self.dials().resume), caps=caps))
+    def arrives(self) -> list[SessionEffect]:
+        return self.receives(welcome(self.dials().resume))
 
     def listens(self) -> None:
         (listen,) = sent(self.asks(1, Listen(topic=ROOM)))
@@ -148,22 +147,6 @@ def test_an_ended_permission_ends_the_listening_and_a_forbidden_message_does_not
     assert typists(client.receives(replace(error, action=Action.WATCH))) == [[]]
     client.happens(LOST)
     assert sent(client.arrives()) == []
-
-
-def test_an_older_gateway_is_sent_nothing_and_the_next_newer_one_is_listened_to() -> None:
-    client = Talker()
-    client.listens()
-    client.happens(LOST)
-    effects = client.arrives(is_older=True)
-    assert [(one.code, one.action) for one in events(effects, RefusalHappened)] == [
-        ("unknown_type", "listen")
-    ]
-    for message in (WAVE, KEY, Listen(topic=ROOM), Listen(topic="room:den")):
-        effects += (refused := client.asks(2, message))
-        assert answers(refused) == ["unknown_type"]
-    assert sent(effects + client.asks(3, Unlisten(topic="room:den"))) == []
-    client.happens(LOST)
-    assert [frame.topic for frame in sent(client.arrives())] == [ROOM]
 
 
 def test_the_end_of_the_session_answers_all_that_waits() -> None:
