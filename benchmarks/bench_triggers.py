@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET
 
 from benchmarks import bench_webhooks
 from benchmarks.crowd import Crowd
@@ -76,9 +77,10 @@ class App(bench_webhooks.App):
 
         async def set_in_turn() -> None:
             for one in waiting:
-                await backend.when_gone(one.id, user=one.user, room=one.room, after_s=after_s)
+                user, room = one.user or UNSET, one.room or UNSET
+                await backend.when_gone(one.id, user=user, room=room, after_s=after_s)
 
-        async with AsyncBackend(url, key=key, timeout_s=60) as backend:
+        async with AsyncBackend(url, key=key or UNSET, timeout_s=60) as backend:
             await asyncio.gather(*(set_in_turn() for _ in range(_CALLS_AT_ONCE)))
 
     async def posted(self) -> Counter[str]:

@@ -45,7 +45,7 @@ async def main(url: str) -> None:
                 if intent.status == "away":
                     print(f"her laptop's menu shows {intent.status}: {intent.text}")
                     break
-            # This keeps the status. `set_intent(text=...)` would clear it, even `invisible`.
+            # This keeps the status. `set_intent(text=...)` would clear `away`.
             await laptop.update_intent(text="back soon")
             while watch.statuses["dana"].text != "back soon":
                 await anext(watch.stream)

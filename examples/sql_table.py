@@ -33,7 +33,7 @@ async def take(request: Request) -> Response:
         change = presence.read_webhook(request.headers, await request.body())
     except WebhookRefused as refused:
         return Response(str(refused), 401)
-    if change.type == "presence.status" and change.namespace == presence.namespace:
+    if change.type == "presence.status":
         async with await AsyncConnection.connect(DATABASE) as database:
             row = (change.user, change.status.value, change.number, change.at)
             await database.execute(UPSERT + "presence.number < excluded.number", row)

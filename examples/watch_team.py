@@ -26,7 +26,7 @@ async def work(url: str, name: str, activity: str) -> None:
     """A team member comes online, sets an activity, and goes offline."""
     async with connect(url, f"dev:{name}", device="desktop") as client:
         await asyncio.sleep(0.2)
-        # Unlike `set_intent`, these two calls leave an invisible member invisible.
+        # These two calls leave an invisible member invisible.
         await client.set_status("dnd")
         await client.update_intent(text=activity)
         await asyncio.sleep(0.2)

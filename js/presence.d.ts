@@ -155,6 +155,8 @@ export interface MessageEvent<P = Json> {
   user?: string
   /** The sender's device: the `ref` that its entry in this room has. */
   ref?: string
+  /** Set if your backend has sent it. No user can set this. */
+  from_backend?: true
 }
 
 export interface SendOptions {
@@ -368,7 +370,10 @@ export interface Client {
    * that a gateway has asked for. A page, and an app with `appState` that is opened, wake by themselves.
    */
   wake(): void
-  /** Replace the user's whole intent. Any other `status`, or none, ends `invisible`. */
+  /**
+   * Replace the user's intent, or without an argument clear it. A text without a status leaves her
+   * `invisible`, and `until` then ends only the text. An `undefined` that would show more is refused.
+   */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"
     text?: string

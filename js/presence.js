@@ -13,6 +13,7 @@ import { Permits } from "./lib/credentials.js"
 import { Device } from "./lib/device.js"
 import { Emitter } from "./lib/emitter.js"
 import { LoggedOut, PresenceError, isInvalid } from "./lib/errors.js"
+import { wrongIntent } from "./lib/given.js"
 import { Handle } from "./lib/handle.js"
 import { roomTopic, userOf, userTopic } from "./lib/names.js"
 import { followPage } from "./lib/page.js"
@@ -91,7 +92,7 @@ class Client extends Emitter {
       status: "online",
       WebSocket: globalThis.WebSocket,
       random: Math.random,
-      ...options,
+      ...Object.fromEntries(Object.entries(options ?? {}).filter(([, value]) => value !== undefined && value !== null)),
     }
     const connection = (this._connection = new Connection(urls, this.#options, {
       timers: this._timers,
@@ -220,10 +221,15 @@ class Client extends Emitter {
     if (!this.ended) this.#device.wake()
   }
 
-  setIntent(intent) {
+  setIntent(...given) {
+    const [intent] = given.length ? given : [{ status: "" }]
+    const message = wrongIntent(intent)
+    if (message) return Promise.reject(new PresenceError({ code: "bad_frame", message }))
     // This replaces the updates that wait. They must not take effect after it.
     this.#requests.answerAll({ type: "ok" }, AMEND)
-    return this._request({ type: "intent", ...intent, made: this._now })
+    // A frame without any field would clear the intent.
+    const text = intent.text ?? (intent.status === undefined ? "" : undefined)
+    return this._request({ type: "intent", ...intent, text, made: this._now })
   }
 
   /** The gateway merges the fields. A copy here may be stale, and could end `invisible`. */
@@ -440,7 +446,7 @@ class Client extends Emitter {
 
   /** Return the latest intent if it hides, else the last accepted one. Either may have been lost. */
   #intentForHello() {
-    const [id, latest] = this.#requests.findLast("intent") ?? []
+    const [id, latest] = this.#requests.findLast((frame) => frame.type === "intent" && frame.status !== undefined) ?? []
     this.#hidingId = latest?.frame.status === "invisible" && id
     const intent = this.#hidingId ? latest.frame : this.#intent
     return intent && aged(intent)
@@ -531,7 +537,7 @@ class Client extends Emitter {
   }
 
   #noteOwn({ status = "", text = "", emoji = "", until }) {
-    const intent = { status, text, emoji, until }
+    const intent = { status, text, emoji, ...(until && { until }) }
     this.#releaseAmends?.()
     if (!isSame(this.intent, intent)) this._fire("intent", (this.intent = intent))
   }
@@ -606,7 +612,11 @@ class Client extends Emitter {
 
   #granted(frame, { since }) {
     if (frame.type === "set" && frame.status) this.#options.status = frame.status
-    if (frame.type === "intent") this.#intent = frame
+    if (frame.type === "intent") {
+      // A text does not displace the `invisible` that the next hello restates.
+      const isText = this.#intent?.status === "invisible" && frame.status === undefined
+      this.#intent = isText ? { ...this.#intent, text: frame.text, emoji: frame.emoji } : frame
+    }
     if (frame.type === AMEND && this.#intent) {
       for (const field of ["text", "emoji"]) this.#intent[field] = frame[field] ?? this.#intent[field]
     }

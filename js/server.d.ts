@@ -8,15 +8,23 @@ export type { Entry, Intent, Meta, Profile, Status, View }
 /** Any list of names. One string is none, although it is iterable. */
 export type Names = Iterable<string> & object
 
+/** A literal name, or what `prefix` or `exact` returns. */
+export type Name = string | { readonly kind: "prefix" | "exact"; readonly text: string }
+
+/** Return what stands for all rooms or users whose names begin with `text`, in a token or a revocation. */
+export function prefix(text: string): Name
+/** Return what stands for one room or user, also where a plain name that ends in `*` is refused. */
+export function exact(text: string): Name
+
 /** A time, as a `Date` or in milliseconds since 1970. */
 export type Time = Date | number
 
 export interface BackendOptions {
-  /** The secret that signs tokens, or a private key in PEM (PKCS #8). None in development mode. */
+  /** The secret that signs tokens, or a private key in PEM (PKCS #8). Leave it out in development mode; with `undefined`, each call fails. */
   key?: string | Uint8Array | undefined
   /** The content of the webhook key file, for `readWebhook`. */
   webhookKey?: string | Uint8Array | undefined
-  /** The tenant of all tokens and calls. Default: `default`. */
+  /** The tenant of all tokens and calls. Default: `default`; `undefined` is refused. */
   namespace?: string | undefined
   /** How long each request is tried, over all gateways. Default: 10,000. */
   timeoutMs?: number | undefined
@@ -24,13 +32,14 @@ export interface BackendOptions {
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined
 }
 
-export interface PermitOptions {
+/** A list without a value counts as an empty one. */
+export interface PermitOptions<List = Names> {
   /** The rooms to join, to watch, and to say something in. */
-  join?: Names
-  watch?: Names
-  say?: Names
+  join?: List
+  watch?: List
+  say?: List
   /** The users whose status may be watched. */
-  users?: Names
+  users?: List
   /** Default: one hour. */
   ttlMs?: number
   /** The name by which `revokeToken` finds it. */
@@ -38,12 +47,12 @@ export interface PermitOptions {
   /** Appears in the user's entries in rooms, such as a name and an avatar. */
   profile?: Profile
   /** The rooms in which the user counts for triggers even while invisible. A permit must also `join` them. */
-  keep?: Names
+  keep?: List
   /** The rooms in which the user is an ordinary member even while invisible. A permit must also `join` them. */
-  visibleIn?: Names
+  visibleIn?: List
 }
 
-export interface TokenOptions extends PermitOptions {
+export interface TokenOptions extends PermitOptions<Iterable<Name> & object> {
   /** Whether the user, such as a guest, leaves no record. */
   ephemeral?: boolean
 }
@@ -86,6 +95,12 @@ export interface Gone {
 
 /** What a webhook reports. */
 export type WebhookEvent = (StatusChange & { type: "presence.status" }) | Gone
+
+/** A genuine webhook about another tenant. Answer it with 2xx, or it comes again. */
+export interface OtherNamespace {
+  type: "presence.other_namespace"
+  namespace: string
+}
 
 /** With both names a trigger waits until the user has left the room. With one, until the user is offline or the room is empty. */
 export type TriggerTarget = { user: string; room: string } | { user: string; room?: never } | { user?: never; room: string }
@@ -193,30 +208,31 @@ export type Change<M = Meta> =
  *
  * A call that sends a request may reject with `RequestRefused`, or with `Unavailable` if no gateway
  * answers. A command may then still take effect. `fetch` cannot put the names `.` and `..` into a
- * path, so most commands refuse them.
+ * path, so most commands refuse them. An `undefined` or null that would widen a call is refused.
  */
 export class Backend {
   /** `urls` are the HTTP or WebSocket URLs of one or more gateways, in order of preference. */
   constructor(urls: string | Names, options?: BackendOptions)
   /** The HTTP URLs of the gateways. */
   readonly urls: string[]
-  /** The tenant of all tokens and calls. Compare it with that of each webhook. */
+  /** The tenant of all tokens and calls. */
   readonly namespace: string
 
   /**
-   * Return a login token for a user's clients. With any of `join`, `watch`, `say` and `users`, it
-   * opens only those. A `*` at the end of a name stands for anything. Without, it opens everything,
-   * unless the service is closed. `undefined` counts as left out, with a warning; `[]` opens nothing.
+   * Return a login token for a user's clients. It opens the names and prefixes of `join`, `watch`,
+   * `say` and `users`. `keep` and `visibleIn` take a name that ends in `*` only as `exact`.
    */
   token(user: string, options?: TokenOptions): Promise<string>
   /** Return a permit that adds exactly these rooms and users to a user's token. */
   permit(user: string, options: PermitOptions): Promise<string>
   /**
-   * Return what a webhook reports. It may be of any namespace. Give a `Request` whose
+   * Return what a webhook reports about this namespace. Give a `Request` whose
    * body is unread, or the headers and the body as it arrived. Rejects with `WebhookRefused` if the
    * request is forged, altered, or more than 5 minutes old.
    */
-  readWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<WebhookEvent>
+  readWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<WebhookEvent | OtherNamespace>
+  /** As `readWebhook`, for a receiver that serves all namespaces. */
+  readAnyWebhook(request: Request | WebhookHeaders, body?: string | Uint8Array | ArrayBuffer): Promise<WebhookEvent>
 
   /** Return the status of any number of users, in their order and by their given spelling. */
   statuses(users: Names): Promise<Map<string, Status>>
@@ -238,7 +254,6 @@ export class Backend {
    * After 2 s without a gateway, it reports its rooms as `partial` and its statuses as uncertain.
    *
    * It follows up to 2,000 names of 32 kB in all. They go into one URL, which a proxy must allow.
-   * Names are literal, so one that ends in `*` causes a warning.
    */
   changes<M = Meta>(options: ChangesOptions): AsyncGenerator<Change<M>, void, undefined>
   /** Return why a user has a status, for operators. It reveals invisible users. */
@@ -246,8 +261,11 @@ export class Backend {
   /** Return what a user has chosen, also if that is `invisible`. */
   intent(user: string): Promise<Intent>
 
-  /** Replace a user's whole intent, or clear it. Any other `status`, or none, ends `invisible`. */
-  setIntent(user: string, intent?: { status?: Intent["status"]; text?: string; emoji?: string; until?: Time }): Promise<void>
+  /**
+   * Replace a user's intent, or without one clear it. A text without a status leaves her `invisible`,
+   * and `until` then ends only the text. The status `online` stands for none.
+   */
+  setIntent(user: string, intent?: { status?: Intent["status"] | "online"; text?: string; emoji?: string; until?: Time }): Promise<void>
   /** Change the text or the emoji of a user's intent, and keep its status and its expiry. */
   updateIntent(user: string, fields: { text?: string; emoji?: string }): Promise<void>
   /**
@@ -280,9 +298,10 @@ export class Backend {
   setPrivacy(user: string, privacy: { lastSeen: Privacy["last_seen"] }): Promise<void>
   /**
    * Refuse a user's tokens and permits up to the end of this second. With `room` or `users`, they
-   * stay valid for everything else. An empty list revokes nothing.
+   * stay valid for everything else. An empty list revokes nothing. Give a name that ends in `*` as
+   * `exact`, which also revokes the names that begin with it.
    */
-  revoke(user: string, options?: { room?: string; users?: Names }): Promise<void>
+  revoke(user: string, options?: { room?: Name; users?: Iterable<Name> & object }): Promise<void>
   /** Refuse the token or permit with this `tokenId`, which expires by `until`. */
   revokeToken(tokenId: string, options: { until: Time }): Promise<void>
   /** Refuse all tokens and permits of the namespace so far. It takes a second. */
@@ -295,7 +314,7 @@ export class Backend {
   /**
    * Ask for one webhook, `Gone`, once the target has certainly been gone for `afterMs`, by default
    * 15,000. Resolves once the trigger is saved. Never use an id twice: then a late or repeated webhook
-   * cannot hit a newer grant. A key `user` or `room` without a value is refused.
+   * cannot hit a newer grant.
    */
   whenGone(id: string, options: TriggerTarget & { afterMs?: number }): Promise<void>
   /**

@@ -21,6 +21,6 @@ export class FakeGateway {
   ): void
   /** Set the intent of the clients' own user, as another device does. */
   setIntent(intent?: Partial<Intent>): void
-  /** Deliver a message from a user. */
-  send(room: string, user: string, event: string, payload?: unknown): void
+  /** Deliver a message from a user, or with null from the backend. */
+  send(room: string, user: string | null, event: string, payload?: unknown): void
 }

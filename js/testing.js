@@ -54,7 +54,7 @@ export class FakeGateway {
   }
 
   send(room, user, event, payload) {
-    this.#tell([{ type: "message", topic: roomTopic(room), event, payload, user, ref: user }])
+    this.#tell([{ type: "message", topic: roomTopic(room), event, payload, ...(user === null ? { from_backend: true } : { user, ref: user }) }])
   }
 
   #receive = (frame, socket) => {
@@ -70,8 +70,10 @@ export class FakeGateway {
     } else if (type === "sub") {
       answer(...users.map((user) => this.#statuses.get(user) ?? { type: "status", user, status: "offline" }))
       answer(...topics.flatMap((topic) => this.#rooms.get(topic) ?? roomFrames(topic, {}, [])))
-    } else if (type === "intent") this.setIntent(frame)
-    else if (type === "amend") this.setIntent({ ...this.#own, ...frame })
+    } else if (type === "intent") {
+      const isText = this.#own.status === "invisible" && frame.status === undefined
+      this.setIntent(isText ? { ...this.#own, text: frame.text, emoji: frame.emoji } : frame)
+    } else if (type === "amend") this.setIntent({ ...this.#own, ...frame })
     else if (type === "ping") answer({ type: "pong", t: frame.t })
   }
 

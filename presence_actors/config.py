@@ -85,6 +85,7 @@ _UNITS: Final = {
 }
 #: A few hundred digits would overflow a float.
 _DURATION_CHARACTERS_MAX: Final = 100
+_NAME_WITH_UNIT: Final = re.compile(r"[-_]ms([-_]max)?\s*$", re.IGNORECASE)
 _PART: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|min|m|s|h|d|)")
 _DURATION: Final = re.compile(r"\d+(\.\d+)?|(\d+(\.\d+)?\s*(ms|min|m|s|h|d)\s*)+")
 
@@ -755,11 +756,11 @@ def check_zone(zone: str) -> str:
 
 
 def parse_duration(name: str, text: str) -> int:
-    """Parse a duration into milliseconds.
+    """Parse a duration into milliseconds. It needs a unit, unless it is 0 or its name has one.
 
     >>> parse_duration("lease", "10s"), parse_duration("lease", "1m30s")
     (10000, 90000)
-    >>> parse_duration("lease", "250")
+    >>> parse_duration("lease_ms", "250")
     250
 
     Raises:
@@ -767,6 +768,11 @@ def parse_duration(name: str, text: str) -> int:
     """
     if len(text) > _DURATION_CHARACTERS_MAX or not _DURATION.fullmatch(text.strip()):
         raise ConfigError(name, text, "must be a duration such as 250ms, 10s, 5m or 1h30m")
+    bare = text.strip()
+    if bare[-1].isdigit() and float(bare) and not _NAME_WITH_UNIT.search(name):
+        remedy = f'write "{bare}s" for seconds, or "{bare}ms"'
+        step = "see CHANGELOG.md#give-each-duration-a-unit"
+        raise ConfigError(name, text, f"needs a unit; {remedy}; {step}")
     return round(sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text)))
 
 

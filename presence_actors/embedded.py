@@ -29,7 +29,7 @@ from aiohttp import web_app
 
 from presence_actors.actors.one_process import OneProcessZone
 from presence_actors.actors.settings import Secret, Settings
-from presence_actors.backend import Backend, Trigger
+from presence_actors.backend import Backend, Prefix, Trigger
 from presence_actors.client import Status, blocking
 from presence_actors.config import NO_DATA, ClusterConfig, Knobs, Times
 from presence_actors.core.effects import NotifyGone
@@ -146,7 +146,8 @@ class Server:
         try:
             self._started.result()
             bypass_proxy(self._urls)
-            backend = Backend(self._urls, key=self.token_key, webhook_key=self.webhook_key)
+            key = self.token_key or msgspec.UNSET
+            backend = Backend(self._urls, key=key, webhook_key=self.webhook_key)
             self._backend = self._clients.enter_context(backend)
         except BaseException:
             self.stop()
@@ -246,8 +247,8 @@ class Server:
         url = self.urls[self._zone.require_node(node)]
         names = inspect.signature(self.backend.token).parameters.keys() & options.keys()
         claims = {name: options.pop(name) for name in names}
-        if self.token_key and all(claims.get(name) is None for name in _PERMISSIONS):
-            claims |= {"join": ["*"], "say": ["*"], "users": ["*"]}
+        if self.token_key and claims.keys().isdisjoint(_PERMISSIONS):
+            claims |= {name: [Prefix("")] for name in ("join", "say", "users")}
         token = partial(self.backend.token, user, profile=profile, **claims)
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})
@@ -321,7 +322,8 @@ class Server:
                 "the server has no webhook",
                 remedy="give the app's URL as webhook=, or to set_webhook",
             )
-        with Backend(self.urls, key=self.token_key, namespace=namespace) as tenant:
+        key = self.token_key or msgspec.UNSET
+        with Backend(self.urls, key=key, namespace=namespace) as tenant:
             found = _armed(tenant, id, are_some=True)
             if not found:
                 raise UsageError(
@@ -345,7 +347,7 @@ class Server:
                 at=now,
             )
             self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))
-            tenant.cancel_when_gone(id, user=user, room=room)
+            tenant.cancel_when_gone(id, **found[0].target)
             _armed(tenant, id, are_some=False)
 
     def cut(self, node: int | None = None) -> None:

@@ -11,7 +11,7 @@ import jwt
 import msgspec
 import pytest
 
-from presence_actors.backend import Backend, OccupiedRooms, OnlineUsers, Triggers
+from presence_actors.backend import Backend, Exact, OccupiedRooms, OnlineUsers, Prefix, Triggers
 from presence_actors.errors import PresenceError
 from presence_actors.runtime.transports import NotConnected, Reply
 from tests.key_pairs import KeyPair
@@ -59,7 +59,9 @@ def _expanded(value):
 def case_of(name):
     """Return a case as a runner takes it: with its defaults, and without `$` forms."""
     case = _expanded(CASES[name])
-    return {"replies": [], **case, "backend": {**_BACKEND, **case.get("backend", {})}}
+    backend = {**_BACKEND, **case.get("backend", {})}
+    given = {key: value for key, value in backend.items() if value != "$none"}
+    return {"replies": [], **case, "backend": given}
 
 
 class _Gateways:
@@ -118,11 +120,23 @@ def _plain(value):
     return msgspec.to_builtins({"type": type(value).__name__.lower(), **fields, **derived})
 
 
+def _marked(value):
+    match value:
+        case {"$prefix": text}:
+            return Prefix(text)
+        case {"$exact": text}:
+            return Exact(text)
+        case list():
+            return [*map(_marked, value)]
+    return value
+
+
 def _result_of(backend, step):
     name, *arguments = step["call"]
+    options = {key: _marked(value) for key, value in step.get("options", {}).items()}
     if name in ("block", "unblock"):
         arguments = [arguments[0], *arguments[1]]
-    result = getattr(backend, name)(*arguments, **step.get("options", {}))
+    result = getattr(backend, name)(*arguments, **options)
     if name == "changes":
         return [_plain(event) for event in islice(result, len(step.get("result", "?")))]
     if name in ("statuses", "read_rooms"):

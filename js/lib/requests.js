@@ -131,9 +131,9 @@ export class Requests {
     return this.#flights.has(id)
   }
 
-  /** @param {string} type */
-  findLast(type) {
-    return [...this.#flights].findLast(([, { frame }]) => frame.type === type)
+  /** @param {(frame: Frame) => boolean} matches */
+  findLast(matches) {
+    return [...this.#flights].findLast(([, { frame }]) => matches(frame))
   }
 
   /**

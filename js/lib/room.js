@@ -246,11 +246,11 @@ export class Room extends Emitter {
     if (count && !isSame(before, count)) this._fire("count", count)
   }
 
-  /** @param {import("../presence.js").MessageEvent<any>} frame */
-  _message({ event, payload, user, ref }) {
+  /** @param {import("../presence.js").MessageEvent<any> & { type: string, topic: string }} frame */
+  _message({ type, topic, event, payload, user, ...sender }) {
     const isTyping = event === "typing" && typeof payload?.typing === "boolean"
     if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing)
-    this._messages._fire(event, { event, payload, user, ...(ref && { ref }) })
+    this._messages._fire(event, { event, payload, user, ...sender })
   }
 
   /** @param {View} view */

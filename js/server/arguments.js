@@ -1,9 +1,10 @@
 // Checks what an app passes to the kit, and writes it as gateways read it.
 
+import { noValue } from "../lib/given.js"
 import { roomTopic, wrongName } from "../lib/names.js"
 import { messageOf, UsageError } from "./errors.js"
 
-const ID_CHARACTERS_MAX = 128
+export const ID_CHARACTERS_MAX = 128
 const CONTROL_CHARACTER = /[\p{Cc}\p{Cs}\p{Zl}\p{Zp}]/u
 const PROFILE_BYTES_MAX = 512
 const PROFILE_DEPTH_MAX = 4
@@ -60,52 +61,50 @@ export const triggerIdOf = (id) => {
 }
 
 /**
- * Return those of a trigger's names that are given, as gateways spell them. A key without a value is refused:
- * a user who is undefined by mistake would make it a trigger for an empty room.
+ * Return those of a trigger's names that are given, as gateways spell them.
  * @param {{ user?: string, room?: string, id?: string }} options
  */
 export const triggerNamesOf = (options) => {
   /** @type {Record<string, string>} */
   const names = {}
   for (const [key, spell] of /** @type {const} */ ([["user", userOf], ["room", topicOf], ["id", triggerIdOf]])) {
-    if (!(key in options)) continue
-    const name = options[key]
-    if (name === undefined || name === null) throw new UsageError(`${key} is ${name}; give a name, or leave the key out`)
-    names[key] = spell(name)
+    requireValues(options, { [key]: `for any ${key}` })
+    if (options[key] !== undefined) names[key] = spell(options[key])
   }
   return names
 }
 
 /**
- * Warn if a name looks like a token's pattern. It is a valid name too.
- * @param {string[]} names
- * @param {string} advice
+ * Refuse options that are named without a value, as after a failed look-up.
+ * @template {object} T
+ * @param {T} options
+ * @param {{ [name in keyof T]?: string }} without What the call does if each is left out.
  */
-export const warnOfPatterns = (names, advice) => {
-  const name = names.find((one) => one.endsWith("*"))?.replace(/^room:/, "")
-  if (name) warn(`"${name}" means exactly that name here: only tokens take * as a pattern. ${advice}.`)
+export const requireValues = (options, without) => {
+  for (const [name, effect] of Object.entries(without)) {
+    const value = options[/** @type {keyof T} */ (name)]
+    if (name in options && (value === undefined || value === null)) throw new UsageError(noValue(name, value, `${effect}`))
+  }
 }
 
 /**
- * Warn if a call has lost its restriction to an `undefined`, as from a failed look-up. Programs may rely on that, so it is not refused.
+ * Return the options that a call was given last. A default parameter would take `undefined` for none.
  * @template {object} T
- * @param {string} call
- * @param {T} options
- * @param {(keyof T & string)[]} restrictions Any one of them restricts the call.
- * @param {string} effect What the call does without them.
+ * @param {[options?: T]} rest
+ * @param {(keyof T & string)[]} known
  */
-export const warnOfUndefined = (call, options, restrictions, effect) => {
-  const named = restrictions.find((name) => name in options)
-  if (named && restrictions.every((name) => options[name] === undefined)) {
-    warn(`${call}: ${named} is undefined, so ${effect}. If you mean that, leave the key out.`)
-  }
+export const lastOptionsOf = (rest, known) => {
+  const [options] = rest.length ? rest : [{}]
+  if (options === undefined || options === null) throw new UsageError(noValue("the last argument", options, "for the defaults"))
+  return optionsOf(/** @type {T} */ (options), known)
 }
 
 /** @param {string} text */
 export const warn = (text) => console.warn(`presence-actors: ${text}`)
 
 /**
- * @param {Iterable<string>} names
+ * @template T
+ * @param {Iterable<T>} names
  * @param {string} what
  */
 export const listOf = (names, what) => {
@@ -115,7 +114,7 @@ export const listOf = (names, what) => {
 }
 
 /**
- * Return the options of a call. A misspelt one is refused: without its `join`, a token would open all rooms.
+ * Return the options of a call. A misspelt one is refused: without its `room`, a revocation would end all tokens.
  * @template {object} T
  * @param {T} options
  * @param {(keyof T & string)[]} known

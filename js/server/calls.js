@@ -1,10 +1,12 @@
 // Every call of a backend, over `Gateways`. `../server.d.ts` has their types and documentation.
 
-import { baseUrl, checkTimeout, identifier, isObject, listOf, optionsOf, parts, profileOf, quoted, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warnOfPatterns, warnOfUndefined } from "./arguments.js"
+import { wrongIntent } from "../lib/given.js"
+import { baseUrl, checkTimeout, identifier, isObject, lastOptionsOf, listOf, optionsOf, parts, profileOf, quoted, requireValues, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warn } from "./arguments.js"
 import { follow } from "./changes.js"
 import { UsageError } from "./errors.js"
 import { Gateways } from "./gateways.js"
 import { webhookVerifiers } from "./keys.js"
+import { revokedAs } from "./names.js"
 import { Listing, roomOf, statusOf, withoutNulls } from "./results.js"
 import { StreamState } from "./stream-state.js"
 import { Signer } from "./tokens.js"
@@ -32,19 +34,22 @@ export class Backend {
   #signer
   #verifiers
   #gateways
+  /** The other namespaces of which `readWebhook` has warned. */
+  #skipped = new Set()
 
   /**
    * @param {string | Names} urls
-   * @param {BackendOptions} options
+   * @param {[options?: BackendOptions]} rest
    */
-  constructor(urls, options = {}) {
-    const { key, webhookKey, namespace = "default", timeoutMs = 10_000 } = optionsOf(options, ["key", "webhookKey", "namespace", "timeoutMs", "fetch"])
+  constructor(urls, ...rest) {
+    const options = lastOptionsOf(rest, ["key", "webhookKey", "namespace", "timeoutMs", "fetch"])
+    requireValues(options, { namespace: 'for "default"' })
+    const { webhookKey, namespace = "default", timeoutMs = 10_000 } = options
     const roots = [...new Set((typeof urls === "string" ? [urls] : listOf(urls, "urls")).map(baseUrl))]
     if (!roots.length) throw new UsageError("urls is empty; give the URL of at least one gateway")
     checkTimeout(timeoutMs)
-    this.#signer = new Signer(key, namespace)
+    this.#signer = new Signer(options, namespace)
     this.#namespace = namespace
-    warnOfUndefined("Backend", options, ["namespace"], 'all calls are for the namespace "default"')
     this.#verifiers = webhookKey === undefined ? [] : webhookVerifiers(webhookKey)
     // Frameworks and tests replace the global function, so it is looked up for each request.
     this.#gateways = new Gateways(roots, this.#signer, timeoutMs, options.fetch ?? ((url, init) => fetch(url, init)))
@@ -59,8 +64,8 @@ export class Backend {
   }
 
   /** @type {Api["token"]} */
-  token(user, options = {}) {
-    return this.#signer.token(user, options)
+  token(user, ...rest) {
+    return this.#signer.token(user, ...rest)
   }
 
   /** @type {Api["permit"]} */
@@ -70,6 +75,18 @@ export class Backend {
 
   /** @type {Api["readWebhook"]} */
   async readWebhook(request, body) {
+    const event = await this.readAnyWebhook(request, body)
+    const { namespace } = event
+    if (namespace === this.#namespace) return event
+    if (!this.#skipped.has(namespace)) {
+      warn(`readWebhook has skipped a webhook of the namespace "${namespace}"; to serve several, call readAnyWebhook; see CHANGELOG.md#say-whose-webhooks-you-read`)
+    }
+    this.#skipped.add(namespace)
+    return { type: "presence.other_namespace", namespace }
+  }
+
+  /** @type {Api["readAnyWebhook"]} */
+  async readAnyWebhook(request, body) {
     if (!this.#verifiers.length) throw new UsageError("the backend has no key for webhooks; give webhookKey")
     return read(this.#verifiers, request, body)
   }
@@ -119,9 +136,10 @@ export class Backend {
   }
 
   /** @type {Api["rooms"]} */
-  rooms(options = {}) {
-    const { prefix = "" } = optionsOf(options, ["prefix"])
-    warnOfUndefined("rooms", options, ["prefix"], "all rooms are listed")
+  rooms(...rest) {
+    const options = lastOptionsOf(rest, ["prefix"])
+    requireValues(options, { prefix: "to list all rooms" })
+    const { prefix = "" } = options
     const query = [`prefix=${quoted(stringOf(prefix, "prefix"))}`]
     return this.#listing("/v1/rooms", query, "rooms", (/** @type {RoomCount} */ one) => one)
   }
@@ -130,8 +148,6 @@ export class Backend {
   changes(options) {
     const { rooms = [], users = [], signal } = optionsOf(options, ["rooms", "users", "signal"])
     const lists = { topics: unique(rooms, "rooms", topicOf), users: unique(users, "users", userOf) }
-    const advice = "To learn who has left any of many rooms, set triggers with whenGone; for the statuses of all users, receive webhooks"
-    warnOfPatterns([...lists.topics, ...lists.users], advice)
     const query = Object.entries(lists).flatMap(([key, names]) => (names.length ? `${key}=${listed(names)}` : [])).join("&")
     if (!query) throw new UsageError("there is nothing to follow; give rooms or users")
     if (query.length > STREAM_NAMES_BYTES) {
@@ -141,9 +157,10 @@ export class Backend {
   }
 
   /** @type {Api["explain"]} */
-  async explain(user, options = {}) {
-    const { watcher } = optionsOf(options, ["watcher"])
-    warnOfUndefined("explain", options, ["watcher"], "no watcher's blocks apply")
+  async explain(user, ...rest) {
+    const options = lastOptionsOf(rest, ["watcher"])
+    requireValues(options, { watcher: "to apply no blocks" })
+    const { watcher } = options
     const seenBy = watcher === undefined ? "" : `&watcher=${quoted(userOf(watcher))}`
     return this.#get(`/v1/explain?user=${quoted(userOf(user))}${seenBy}`, "explain", undefined, PATIENT_MS)
   }
@@ -157,11 +174,17 @@ export class Backend {
   // Commands.
 
   /** @type {Api["setIntent"]} */
-  async setIntent(user, intent = {}) {
-    const { status = "", text = "", emoji = "", until } = optionsOf(intent, ["status", "text", "emoji", "until"])
-    warnOfUndefined("setIntent", intent, ["status"], "the user's status is cleared, also if it is invisible")
-    if (status || text || emoji) warnOfUndefined("setIntent", intent, ["until"], "the intent never expires")
-    await this.#command("PUT", `${pathOf(user)}/intent`, "intent", { status, text, emoji, until: until === undefined ? null : wallMs(until) })
+  async setIntent(user, ...rest) {
+    const [intent] = rest.length ? rest : [{ status: "" }]
+    const mistake = wrongIntent(intent && optionsOf(/** @type {Record<string, unknown>} */ (intent), ["status", "text", "emoji", "until"]))
+    if (mistake) throw new UsageError(mistake)
+    const { status, text, emoji, until } = /** @type {NonNullable<typeof rest[0]>} */ (intent)
+    const body = { status: status ?? "", text: text ?? "", emoji: emoji ?? "", until: until === undefined || until === null ? null : wallMs(until) }
+    // Gateways take an empty body as a clearing, and an empty status beside a text as none.
+    const isEmpty = !Object.values(body).some(Boolean)
+    if (status === undefined && isEmpty) body.until = Date.now()
+    else if (status === "" && !isEmpty) body.status = "online"
+    await this.#command("PUT", `${pathOf(user)}/intent`, "intent", body)
   }
 
   /** @type {Api["updateIntent"]} */
@@ -191,8 +214,10 @@ export class Backend {
   }
 
   /** @type {Api["publish"]} */
-  async publish(user, session, options = {}) {
-    const { rooms = {}, status = "online", device = "web", leaseMs, profile } = optionsOf(options, ["rooms", "status", "device", "leaseMs", "profile"])
+  async publish(user, session, ...rest) {
+    const options = lastOptionsOf(rest, ["rooms", "status", "device", "leaseMs", "profile"])
+    requireValues(options, { rooms: "to leave all rooms", leaseMs: "for three heartbeats" })
+    const { rooms = {}, status = "online", device = "web", leaseMs, profile } = options
     if (!isObject(rooms)) throw new UsageError("rooms is no object; give { room: meta }")
     Object.keys(rooms).forEach(topicOf)
     const body = { rooms, status, device, lease: leaseMs === undefined ? null : `${Math.round(leaseMs)}ms`, profile: profileOf(profile) }
@@ -206,9 +231,10 @@ export class Backend {
   }
 
   /** @type {Api["kick"]} */
-  async kick(user, options = {}) {
-    const { reason = "", revoke, ref } = optionsOf(options, ["reason", "revoke", "ref"])
-    warnOfUndefined("kick", options, ["ref"], "all of the user's sessions end")
+  async kick(user, ...rest) {
+    const options = lastOptionsOf(rest, ["reason", "revoke", "ref"])
+    requireValues(options, { ref: "to end all sessions" })
+    const { reason = "", revoke, ref } = options
     const path = `${pathOf(user)}/sessions${ref === undefined ? "" : `/${segment(ref, "ref")}`}?reason=${quoted(reason)}`
     if (revoke) await this.#gateways.ask({ method: "DELETE", path: `${path}&revoke=true`, scopes: ["kick", "revoke"], issuedBefore: thisSecond() })
     else await this.#command("DELETE", path, "kick")
@@ -242,13 +268,15 @@ export class Backend {
   }
 
   /** @type {Api["revoke"]} */
-  async revoke(user, options = {}) {
-    const { room, users } = optionsOf(options, ["room", "users"])
-    warnOfUndefined("revoke", options, ["room", "users"], "all of the user's tokens and permits are revoked")
+  async revoke(user, ...rest) {
+    const options = lastOptionsOf(rest, ["room", "users"])
+    requireValues(options, { room: "to revoke all her tokens", users: "to revoke all her tokens" })
+    const { room, users } = options
     const body = { user: userOf(user), issued_before: thisSecond() }
     /** @type {object[]} */
-    const limits = room === undefined ? [] : [{ room }]
-    if (users !== undefined) for (const part of parts(unique(users, "users", userOf), USERS_IN_BODY)) limits.push({ users: part })
+    const limits = room === undefined ? [] : [{ room: stringOf(revokedAs(room, "room"), "room") }]
+    const watched = listOf(users ?? [], "users").map((name) => revokedAs(name, "users"))
+    for (const part of parts(unique(watched, "users", userOf), USERS_IN_BODY)) limits.push({ users: part })
     for (const limit of room === undefined && users === undefined ? [{}] : limits) await this.#revoke({ ...body, ...limit })
   }
 
@@ -282,9 +310,9 @@ export class Backend {
   /** @type {Api["whenGone"]} */
   async whenGone(id, options) {
     const { afterMs = 15_000 } = optionsOf(options, ["user", "room", "afterMs"])
+    requireValues(options, { afterMs: "for 15 s" })
     const [path, names] = [triggerPath(id), targetOf(options)]
     if (!Number.isFinite(afterMs) || afterMs <= 0) throw new UsageError(`afterMs = ${afterMs}: give a number of milliseconds, such as 15000`)
-    if (names.room) warnOfPatterns([names.room], "Set a trigger for each room")
     await this.#command("PUT", path, "trigger", { ...names, after: `${Math.round(afterMs)}ms` })
   }
 
@@ -295,8 +323,8 @@ export class Backend {
   }
 
   /** @type {Api["triggers"]} */
-  triggers(options = {}) {
-    const query = queryOf(triggerNamesOf(optionsOf(options, ["user", "room", "id"])))
+  triggers(...rest) {
+    const query = queryOf(triggerNamesOf(lastOptionsOf(rest, ["user", "room", "id"])))
     return this.#listing("/v1/triggers", query, "triggers", (/** @type {Trigger} */ one) => withoutNulls(one), "trigger")
   }
 

@@ -158,10 +158,20 @@ const privateKey = (text) => {
  */
 export const webhookVerifiers = (key) => {
   const text = plain(binaryOf(key, "webhookKey")).replace(/^whsec_/gim, "whsec_")
-  const lines = text.startsWith("whsec_") ? text.split(/[\r\n]/).map(trimmed).filter(Boolean) : [text]
+  const lines = text.startsWith("whsec_") ? linesOfKeys(text) : [text]
   const verifiers = lines.map((line) => new Webhook(bytesOf(webhookSecret(line)), { format: "raw" }))
   warnOfSlip("webhookKey", slipIn(text))
   return verifiers
+}
+
+/** @param {string} text */
+const linesOfKeys = (text) => {
+  const lines = text.split(/\r\n?|\n/).map(trimmed)
+  // Most likely `openssl` has wrapped a long key, whose parts no other verifier would take.
+  const stray = lines.findIndex((line) => line && !line.startsWith("whsec_"))
+  if (stray < 0) return lines.filter(Boolean)
+  const remedy = "if it continues the line before, join the two; see CHANGELOG.md#put-each-webhook-key-on-one-line"
+  throw new ConfigError(`line ${stray + 1} of webhookKey does not begin with whsec_; ${remedy}`)
 }
 
 /** @param {string} line */

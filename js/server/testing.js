@@ -74,7 +74,7 @@ const flagsOf = ({ nodes = 1, webhook, origins = [], times, knobs = {}, flags = 
  * @returns {Api.Server}
  */
 const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
-  const backend = new Backend(urls, keys)
+  const backend = new Backend(urls, withoutNulls(keys))
   return {
     url,
     httpUrl: http_url,
@@ -91,7 +91,7 @@ const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
     async fire(id, options = {}) {
       const { reason = "left", namespace = "default" } = optionsOf(options, ["reason", "namespace"])
       if (!webhook) throw new UsageError("the server has no webhook; give the app's URL as `webhook`")
-      const tenant = new Backend(urls, { key: keys.key, namespace })
+      const tenant = new Backend(urls, withoutNulls({ key: keys.key, namespace }))
       const [trigger, another] = await armed(tenant, id, true)
       if (!trigger) throw new UsageError(`no trigger "${id}" is armed in the namespace "${namespace}"; it was never set, was cancelled, or has fired`)
       if (another) throw new UsageError(`several triggers have the id "${id}"; never use an id twice`)

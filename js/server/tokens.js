@@ -2,37 +2,46 @@
 
 import { SignJWT } from "jose"
 
-import { listOf, optionsOf, profileOf, stringOf, topicOf, userOf, warnOfUndefined } from "./arguments.js"
+import { noValue } from "../lib/given.js"
+import { lastOptionsOf, listOf, optionsOf, profileOf, requireValues, stringOf, topicOf, userOf } from "./arguments.js"
 import { UsageError } from "./errors.js"
 import { signingKey } from "./keys.js"
+import { isPrefix, requirePlain, written } from "./names.js"
 
-/** @import { PermitOptions, TokenOptions } from "../server.js" */
+/** @import { BackendOptions, PermitOptions, TokenOptions } from "../server.js" */
 
-/** The `sub` of the backend's own tokens. A user of this name would share its blocks. */
+/** The `sub` of the kit's own tokens. No user can have it, or that of the console. */
 const BACKEND = "(backend)"
+const SERVICE_USERS = [BACKEND, "(console)"]
 const TOKEN = { aud: "presence", charactersMax: 8 * 1024 }
 const PERMIT = { aud: "presence-permit", charactersMax: 60 * 1024 }
 const PERMISSION_DAYS_MAX = 30
 const KEY_REMEDY = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 /** @type {(keyof PermitOptions)[]} */
 const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile", "keep", "visibleIn"]
+/** The options with names, and their keys in `presence_literal`. */
+const LISTS = /** @type {const} */ ([["join", "join"], ["watch", "watch"], ["say", "say"], ["users", "users"], ["keep", "keep"], ["visibleIn", "visible_in"]])
 
 export class Signer {
+  /** @type {ReturnType<typeof signingKey> | undefined} */
   #key
   #namespace
 
   /**
-   * @param {string | Uint8Array | undefined} key None for a gateway in development mode.
+   * @param {BackendOptions} options Without a key for a gateway in development mode.
    * @param {string} namespace
    */
-  constructor(key, namespace) {
+  constructor(options, namespace) {
+    const { key } = options
     if (!/^[\w.-]{1,64}$/.test(stringOf(namespace, "namespace"))) {
       throw new UsageError(`namespace "${namespace}": give 1 to 64 of A-Z a-z 0-9 _ . -`)
     }
-    if (key === undefined && namespace !== "default") {
+    if (!("key" in options) && namespace !== "default") {
       throw new UsageError(`namespace "${namespace}": an open gateway has the namespace "default" only; ${KEY_REMEDY}`)
     }
-    this.#key = key === undefined ? undefined : signingKey(key)
+    // A build, as with Next.js, often lacks the variable and signs nothing. So only the use of the key fails.
+    const missing = { load: () => Promise.reject(new UsageError(noValue("key", key, "for development mode"))) }
+    if ("key" in options) this.#key = key === undefined || key === null ? missing : signingKey(key)
     this.#namespace = namespace
   }
 
@@ -44,18 +53,17 @@ export class Signer {
 
   /**
    * @param {string} user
-   * @param {TokenOptions} options
+   * @param {[options?: TokenOptions]} rest
    */
-  async token(user, options) {
-    const { ephemeral } = optionsOf(options, [...OPTIONS, "ephemeral"])
-    const effect = "the token opens every room and user, unless the service is closed; [] opens none"
-    warnOfUndefined("token", options, ["join", "watch", "say", "users"], effect)
-    const claims = { ...this.#claims(user, options), ephemeral: ephemeral ? true : undefined }
+  async token(user, ...rest) {
+    const options = lastOptionsOf(rest, [...OPTIONS, "ephemeral"])
+    const { ephemeral } = options
+    const claims = { ...this.#claims(bearerOf(user), options, TOKEN), ephemeral: ephemeral ? true : undefined }
     if (this.#key) return signed(claims, await this.#key.load(), TOKEN)
     if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
       throw new UsageError(`a token for an open gateway has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
-    if (claims.presence_keep) throw new UsageError(`a token for an open gateway has no keep and no visibleIn; ${KEY_REMEDY}`)
+    if (claims.presence_keep || claims.presence_visible_in || claims.presence_literal) throw new UsageError(`a token for an open gateway has no keep and no visibleIn; ${KEY_REMEDY}`)
     return `dev:${claims.sub}`
   }
 
@@ -65,11 +73,11 @@ export class Signer {
    */
   async permit(user, options) {
     if (!this.#key) throw new UsageError(`a permit needs a key; ${KEY_REMEDY}`)
-    const claims = this.#claims(user, optionsOf(options, OPTIONS))
+    const claims = this.#claims(bearerOf(user), optionsOf(options, OPTIONS), PERMIT)
     if (!claims.rooms && !claims.users) throw new UsageError("the permit opens nothing; name a room or a user")
     if (claims.presence_profile && !options.join) throw new UsageError("a permit's profile shows only in its rooms; name a room to join")
     const joined = new Set(claims.rooms?.join?.map(topicOf))
-    const unjoined = claims.presence_keep?.find((room) => !joined.has(topicOf(room)))
+    const unjoined = [...(claims.presence_keep ?? []), ...(claims.presence_visible_in ?? [])].find((room) => !joined.has(topicOf(room)))
     if (unjoined) throw new UsageError(`the permit has "${unjoined}" in keep or visibleIn, but does not open it; add that room to join`)
     return signed(claims, await this.#key.load(), PERMIT)
   }
@@ -82,49 +90,64 @@ export class Signer {
   async ownToken(scopes, ttlMs) {
     if (!this.#key) return `dev-server:${BACKEND}`
     const scope = scopes.map((name) => `presence:${name}`).join(" ")
-    return signed({ ...this.#claims(BACKEND, { ttlMs }), scope }, await this.#key.load(), TOKEN)
+    return signed({ ...this.#claims(BACKEND, { ttlMs }, TOKEN), scope }, await this.#key.load(), TOKEN)
   }
 
   /**
    * @param {string} user
-   * @param {PermitOptions} options
+   * @param {TokenOptions} options
+   * @param {typeof TOKEN} kind
    */
-  #claims(user, { ttlMs = 3_600_000, tokenId, profile, keep = [], visibleIn = [], ...lists }) {
-    const { rooms, users } = permissions(lists)
+  #claims(user, options, kind) {
+    requireValues(options, { ttlMs: "for an hour", tokenId: "for a token without an id" })
+    const { ttlMs = 3_600_000, tokenId, profile } = options
+    const named = namedClaims(options, kind)
     if (!Number.isFinite(ttlMs) || ttlMs < 1_000) throw new UsageError(`ttlMs = ${ttlMs}: give at least 1s, which is 1000`)
-    if ((rooms || users) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
+    if ((named.rooms || named.users) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
       throw new UsageError(`ttlMs = ${ttlMs}: permits and tokens with permissions live at most ${PERMISSION_DAYS_MAX} days`)
     }
     const iat = Math.floor(Date.now() / 1_000)
     const exp = iat + Math.floor(ttlMs / 1_000)
     const jti = tokenId === undefined ? undefined : stringOf(tokenId, "tokenId")
-    const visible = listOf(visibleIn, "visibleIn")
-    // Visible rooms are kept too, since a gateway of 0.4.0 reads only that claim.
-    const kept = [...new Set([...listOf(keep, "keep"), ...visible])]
-    kept.forEach(topicOf)
-    const ours = {
-      presence_profile: profileOf(profile),
-      presence_keep: kept.length ? kept : undefined,
-      presence_visible_in: visible.length ? visible : undefined,
-    }
-    return { sub: userOf(user), iat, exp, ns: this.#namespace, rooms, users, jti, ...ours }
+    return { sub: user, iat, exp, ns: this.#namespace, ...named, jti, presence_profile: profileOf(profile) }
   }
 }
 
+/** @param {string} user */
+const bearerOf = (user) => {
+  if (!SERVICE_USERS.includes(user)) return userOf(user)
+  throw new UsageError(`user is ${user}, which the service keeps for itself; give the user another id; see CHANGELOG.md#rename-a-user-who-has-an-id-of-the-service`)
+}
+
 /**
- * Return the claims `rooms` and `users`. An empty list is a claim too: it opens nothing, and no claim opens all.
- * @param {PermitOptions} lists
+ * Return the claims for lists of names. An empty list is a claim too, and opens nothing. So is one without a value.
+ * Gateways read patterns in a token, so there a name that looks like one goes into a claim of its own.
+ * @param {TokenOptions} options
+ * @param {typeof TOKEN} kind
  */
-const permissions = (lists) => {
-  /** @type {Record<string, string[]> | undefined} */
-  let rooms
-  for (const action of /** @type {const} */ (["join", "watch", "say"])) {
-    if (lists[action] === undefined) continue
-    const names = listOf(lists[action], action)
-    names.forEach(topicOf)
-    rooms = names.length ? { ...rooms, [action]: names } : (rooms ?? {})
+const namedClaims = (options, kind) => {
+  /** @type {Record<string, string[] | undefined>[]} */
+  const [lists, literal] = [{}, {}]
+  for (const [option, key] of LISTS) {
+    for (const name of listOf(options[option] ?? [], option)) {
+      if (kind === PERMIT && isPrefix(name)) throw new UsageError(`${option} has a prefix, and a permit takes only names; list them, or put the prefix into the token`)
+      // No refusal would tell that one of these lists has lost its pattern.
+      if (kind === TOKEN && (option === "keep" || option === "visibleIn")) requirePlain(name, option)
+      const text = option === "users" ? userOf(written(name)) : written(name)
+      if (option !== "users") topicOf(text)
+      const claim = kind === TOKEN && !isPrefix(name) && text.endsWith("*") ? literal : lists
+      const names = (claim[key] ??= [])
+      names.push(text)
+    }
   }
-  return { rooms, users: lists.users === undefined ? undefined : listOf(lists.users, "users").map(userOf) }
+  const { join, watch, say, users = [], keep, visible_in } = lists
+  return {
+    rooms: ["join", "watch", "say"].some((option) => option in options) ? { join, watch, say } : undefined,
+    users: "users" in options ? users : undefined,
+    presence_keep: keep,
+    presence_visible_in: visible_in,
+    presence_literal: Object.keys(literal).length ? literal : undefined,
+  }
 }
 
 /**

@@ -139,6 +139,7 @@ const play = async (steps, mock) => {
     statuses: (expected) => mapValues(expected, (user) => watch.statuses.get(user)?.status ?? "unknown"),
     accepted: () => [...new Set(gateway.socket.accepted.splice(0))].sort(),
     intent: () => (client.intent ? Object.fromEntries(Object.entries(client.intent).filter(([, value]) => value)) : null),
+    restated: (expected) => mapValues(expected, (key) => gateway.hellos.at(-1).intent[key] ?? null),
     intent_events: () => intents.length,
     connections: () => gateway.hellos.length,
     idle_ms_max: (most) => Math.max(most, gateway.hellos.at(-1).idle_ms),

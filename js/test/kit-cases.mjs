@@ -1,7 +1,7 @@
 // Plays the cases of tests/kit_cases.json on any runtime, and returns what the kit has done.
 // tests/kit_cases.py judges that, as it does for the Python kit.
 
-import { Backend } from "presence-actors/server"
+import { Backend, exact, prefix } from "presence-actors/server"
 
 const START_MS = 1_800_000_000_000
 const PART_BYTES = 51
@@ -60,10 +60,16 @@ const scripted = (replies, requests) => async (url, { method, headers, body = nu
 
 const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase())
 
+const marked = (value) => {
+  if (Array.isArray(value)) return value.map(marked)
+  if (value?.$prefix !== undefined) return prefix(value.$prefix)
+  return value?.$exact === undefined ? (value ?? undefined) : exact(value.$exact)
+}
+
 /** Return Python's keyword arguments as options. */
 const optionsOf = (given) =>
   Object.fromEntries(
-    Object.entries(given).map(([name, value]) => (name.endsWith("_s") ? [camel(`${name.slice(0, -2)}_ms`), value * 1_000] : [camel(name), value ?? undefined])),
+    Object.entries(given).map(([name, value]) => (name.endsWith("_s") ? [camel(`${name.slice(0, -2)}_ms`), value * 1_000] : [camel(name), marked(value)])),
   )
 
 /** Return a result in the shape that it has in Python. */

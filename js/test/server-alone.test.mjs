@@ -9,8 +9,8 @@ import { test } from "node:test"
 import { setImmediate as idle } from "node:timers/promises"
 import { inspect } from "node:util"
 
-import { decodeJwt, jwtVerify } from "jose"
-import { Backend } from "presence-actors/server"
+import { jwtVerify } from "jose"
+import { Backend, prefix } from "presence-actors/server"
 
 const [A, KEY] = ["http://a.invalid", "a secret of thirty-two characters"]
 const CALLS = Array.from({ length: 200 }, (_, index) => `u${index}`)
@@ -190,7 +190,6 @@ test("the mistakes that only JavaScript allows are named before anything is sent
   for (const [mistake, message] of [
     [() => presence.token("x", { rooms: ["a"] }), /no option "rooms"; give { join, watch/],
     [() => presence.token("x", Promise.resolve({ join: ["a"] })), /options are no object/],
-    [() => presence.token("x", { join: null }), /join is no list/],
     [() => presence.token("x", { profile: { name: "x", avatar: "x".repeat(1_100) } }), /leave out "avatar"/],
     [() => presence.token("x", { profile: { id: 2 ** 60 } }), /inexact/],
     [() => presence.setIntent("x", "invisible"), /options are no object/],
@@ -215,52 +214,10 @@ test("the mistakes that only JavaScript allows are named before anything is sent
   }
 })
 
-test("a name like a pattern is sent with a warning", async (t) => {
-  const [warn, urls] = [t.mock.method(console, "warn", () => {}), []]
-  const presence = new Backend(A, { key: KEY, fetch: async (url) => (urls.push(url), Response.json({})) })
-  for (const options of [{ rooms: ["a*b"] }, { rooms: ["a", "table-*"] }, { users: ["*"] }]) {
-    const stream = presence.changes(options)
-    await stream.next()
-    await stream.return()
-  }
-  await presence.whenGone("s", { room: "table-*" })
-  const [rooms, users, trigger, ...more] = warn.mock.calls.map((call) => call.arguments[0])
-  assert.match(rooms, /"table-\*" means exactly.*whenGone/)
-  assert.match(users, /"\*" means exactly.*webhooks/)
-  assert.match(trigger, /"table-\*" means exactly.*for each room/)
-  assert.deepEqual([more, urls.length, urls[1]], [[], 4, `${A}/v1/events?topics=room%3Aa,room%3Atable-%2A`])
-})
-
-test("a restriction that is undefined keeps its meaning, with a warning if that widens the call", async (t) => {
-  const [warn, sent] = [t.mock.method(console, "warn", () => {}), []]
-  const fetch = async (url, { body = "" }) => sent.push(url + body.replace(/,"issued_before":\d+/, "")) && Response.json({ rooms: [] })
-  const presence = new Backend(A, { key: KEY, fetch })
-  const token = async (options) => sent.push(Object.keys(decodeJwt(await presence.token("x", options))))
-  const warnings = () => warn.mock.calls.map((call) => call.arguments[0]).join("\n")
-  for (const [call, name, says] of [
-    ...["join", "watch", "say", "users"].map((name) => [token, name, /^presence-actors: token: .* opens every room.*\[\]/]),
-    [(options) => presence.revoke("x", options), "room", /revoke: .* all of/],
-    [(options) => presence.revoke("x", options), "users", /revoke: .* all of/],
-    [(options) => presence.kick("x", options), "ref", /kick: .* all of/],
-    [(options) => presence.rooms(options).all(), "prefix", /rooms: .* all rooms/],
-    [(options) => presence.explain("x", options), "watcher", /explain: /],
-    [(options) => presence.setIntent("x", { status: "dnd", ...options }), "until", /setIntent: .* never/],
-    [(options) => presence.setIntent("x", options), "status", /setIntent: .* invisible/],
-    [(options) => sent.push(new Backend(A, options).namespace), "namespace", /Backend: .* "default"/],
-  ]) {
-    warn.mock.resetCalls()
-    await call({})
-    assert.equal(warnings(), "")
-    await call({ [name]: undefined })
-    assert.match(warnings(), says)
-    assert.match(warnings(), new RegExp(`${name} is undefined.*leave the key out`))
-    assert.deepEqual(sent.pop(), sent.pop())
-  }
-  warn.mock.resetCalls()
-  await presence.token("x", { join: undefined, users: [] })
-  await presence.permit("x", { join: undefined, users: [] })
-  await presence.revoke("x", { room: "a", users: undefined })
-  assert.equal(warnings(), "")
+test("an option without a value names the step, and an object from JSON is no prefix", async () => {
+  const presence = new Backend(A, { key: KEY, fetch: assert.fail })
+  await assert.rejects(presence.revoke("x", undefined), /the last argument is undefined.*CHANGELOG/)
+  await assert.rejects(presence.token("x", { users: [JSON.parse(JSON.stringify(prefix("")))] }), /must be a string/)
 })
 
 test("a backend tells its namespace", () => {

@@ -3,7 +3,7 @@
 import type { IncomingMessage } from "node:http"
 
 import * as declared from "presence-actors/server"
-import { Backend, RequestRefused, type StatusChange } from "presence-actors/server"
+import { Backend, exact, prefix, RequestRefused, type StatusChange } from "presence-actors/server"
 import { startServer } from "presence-actors/server/testing"
 
 import * as refusing from "../server/in-a-browser.js"
@@ -28,19 +28,19 @@ export const madeUp: StatusChange = { namespace: "n", user: "u", status: "away",
 
 export async function triggers(request: Request, perhaps: string | undefined) {
   await presence.permit("eve", { join: ["table-1"], keep: ["table-1"] })
-  await presence.token("eve", { visibleIn: ["table-*"] })
+  await presence.token("eve", { visibleIn: [prefix("table-")] })
   await presence.whenGone("seat", { user: "eve", room: "table-1", afterMs: 30_000 })
   if (await presence.cancelWhenGone("game", { room: "table-1" })) console.log("ended")
   // @ts-expect-error A trigger waits for something.
   await presence.whenGone("seat", { afterMs: 30_000 })
   // @ts-expect-error The user may be missing.
   await presence.whenGone("seat", { user: perhaps })
-  const event = await presence.readWebhook(request)
+  const event = await presence.readAnyWebhook(request)
   return event.type === "presence.gone" ? presence.triggers({ id: event.id }) : event.number
 }
 
 export async function calls(seat: Seat) {
-  await presence.token("alice", { join: ["team-42:*"] as const, users: new Set(["bob"]), profile: { name: "Alice" } })
+  await presence.token("alice", { join: ["lobby", prefix("team-42:")] as const, users: new Set(["bob"]), profile: { name: "Alice" } })
   await presence.setActivity("alice", "cinema", seat, { until: new Date() })
   await presence.publish("alice", "phone", { rooms: { cinema: seat } })
   await presence.send("cinema", "seated", seat)
@@ -51,6 +51,9 @@ export async function calls(seat: Seat) {
     // @ts-expect-error Only some events have an entry.
     else rows.push(event.entry.meta.row)
   }
+  await presence.revoke("alice", { room: prefix("team-42:"), users: ["bob", exact("*")] })
+  // @ts-expect-error A permit takes no prefix.
+  await presence.permit("alice", { join: [prefix("team-42:")] })
   // @ts-expect-error One string is no list.
   await presence.absent("bob")
   // @ts-expect-error An id is a string.

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises"
 import { fileURLToPath } from "node:url"
 
 import { connect } from "presence-actors"
-import { Backend } from "presence-actors/server"
+import { Backend, prefix } from "presence-actors/server"
 import { startServer } from "presence-actors/server/testing"
 import WebSocket from "ws"
 
@@ -45,14 +45,14 @@ const until = async (condition) => {
   assert.fail(`never true: ${condition}`)
 }
 
-const clientOf = async (t, user, options) => {
+const clientOf = async (t, user, options = {}) => {
   const client = connect(server.url, { token: await presence.token(user, options), WebSocket })
   t.after(() => client.close())
   return client
 }
 
 test("a token and a permit open their rooms and no others, and show the profile", async (t) => {
-  const client = await clientOf(t, "zoë", { join: ["team:*"], profile: { name: "Zoë" } })
+  const client = await clientOf(t, "zoë", { join: [prefix("team:")], profile: { name: "Zoë" } })
   await client.join("team:a").ready
   await client.join("vault", {}, { permit: await presence.permit("zoë", { join: ["vault"] }) }).ready
   await assert.rejects(client.join("other").ready, { code: "forbidden" })
@@ -64,15 +64,15 @@ test("a real webhook is verified from a Request, and from Node's headers and bod
   await presence.publish("hooked", "desk")
   const { headers, body } = await until(() => webhooks.find((one) => one.body.includes("hooked")))
   const request = new Request("http://app.invalid", { method: "POST", headers, body })
-  const change = await presence.verifyWebhook(request)
+  const change = await presence.readWebhook(request)
   assert.deepEqual([change.user, change.status, change.certain], ["hooked", "online", true])
-  assert.deepEqual(await presence.verifyWebhook(headers, body), change)
-  assert.deepEqual(await presence.verifyWebhook(request, `${body}`), change)
-  await assert.rejects(presence.verifyWebhook(request), /UsageError: .* already read/)
-  await assert.rejects(presence.verifyWebhook(headers, JSON.parse(body)), /UsageError: .* as it arrived/)
-  await assert.rejects(presence.verifyWebhook({ headers, body }), /UsageError: .* the headers and the body/)
+  assert.deepEqual(await presence.readWebhook(headers, body), change)
+  assert.deepEqual(await presence.readWebhook(request, `${body}`), change)
+  await assert.rejects(presence.readWebhook(request), /UsageError: .* already read/)
+  await assert.rejects(presence.readWebhook(headers, JSON.parse(body)), /UsageError: .* as it arrived/)
+  await assert.rejects(presence.readWebhook({ headers, body }), /UsageError: .* the headers and the body/)
   const long = new Request("http://app.invalid", { method: "POST", headers, body: Buffer.alloc(100_000) })
-  await assert.rejects(presence.verifyWebhook(long), /WebhookRefused: .* more than 65536 bytes/)
+  await assert.rejects(presence.readWebhook(long), /WebhookRefused: .* more than 65536 bytes/)
 })
 
 test("the gateway takes each command, and the reads show it", async (t) => {
@@ -125,7 +125,7 @@ test("a trigger is listed, cancelled, or fired without a wait", async () => {
   const shop = new Backend(server.urls, { key: server.key, namespace: "shop" })
   const lastGone = () => {
     const { headers, body } = webhooks.findLast((one) => one.body.includes("presence.gone"))
-    return presence.readWebhook(headers, body)
+    return presence.readAnyWebhook(headers, body)
   }
   const [target, afterMs] = [{ user: "eve", room: "table/1" }, 3_600_000]
   for (const id of ["seat", "unwanted", "twice"]) await presence.whenGone(id, { ...target, afterMs })

@@ -3,7 +3,7 @@
 ::
 
     presence = Backend("https://presence.example", key=KEY)
-    token = presence.token("alice", join=["team-42:*"])
+    token = presence.token("alice", join=[Prefix("team-42:")])
     for user in presence.absent(recipients):
         send_push(user)
 
@@ -28,17 +28,21 @@ from presence_actors.backend.results import (
     Trigger,
     Triggers,
 )
-from presence_actors.backend.webhooks import Gone, StatusChange, WebhookRefused
+from presence_actors.backend.webhooks import Gone, OtherNamespace, StatusChange, WebhookRefused
+from presence_actors.signing.names import Exact, Prefix
 
 __all__ = [
     "AsyncBackend",
     "Backend",
     "Erasure",
+    "Exact",
     "Gone",
     "HttpSession",
     "OccupiedRooms",
     "OnlineCount",
     "OnlineUsers",
+    "OtherNamespace",
+    "Prefix",
     "Privacy",
     "RequestRefused",
     "RoomCount",

@@ -9,6 +9,8 @@ import functools
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
+from msgspec import UNSET, UnsetType
+
 from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.calls import AsyncBackend, Signer
 from presence_actors.backend.gateways import Access, base_urls
@@ -98,9 +100,9 @@ class Backend(Signer):
     def triggers(
         self,
         *,
-        user: str | None = None,
-        room: str | None = None,
-        id: str | None = None,  # noqa: A002  # its name
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
+        id: str | UnsetType = UNSET,  # noqa: A002  # its name
     ) -> BlockingTriggers:
         """Return the armed triggers; see `AsyncBackend.triggers`."""
         return BlockingTriggers(self._calls.triggers(user=user, room=room, id=id)._pages)
@@ -153,9 +155,8 @@ def backend_of(
         Unavailable: The supervisor does not answer, or no gateway has started.
     """
     first = _look_up(zone, timeout_s, has_key=key is not None, is_first=True)
-    backend = Backend(
-        first.urls, key=first.key if key is None else key, namespace=namespace, timeout_s=timeout_s
-    )
+    signing_key = (first.key or UNSET) if key is None else key
+    backend = Backend(first.urls, key=signing_key, namespace=namespace, timeout_s=timeout_s)
     gateways = backend._gateways
     gateways.access = dataclasses.replace(gateways.access, webhook_keys=first.webhook_keys)
     own_key = None if key is None else gateways.access.key

@@ -8,12 +8,13 @@ import inspect
 import math
 import time
 import warnings
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, ClassVar, Final, Literal, Self, TypeVar
 from urllib.parse import quote
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from presence_actors.backend import webhooks
 from presence_actors.backend.async_transport import AsyncTransport
@@ -33,7 +34,14 @@ from presence_actors.backend.results import (
     RoomState,
     TriggersPage,
 )
-from presence_actors.client.arguments import checked, string_of, topic_of, user_of
+from presence_actors.client.arguments import (
+    checked,
+    intent_of,
+    is_given,
+    string_of,
+    topic_of,
+    user_of,
+)
 from presence_actors.client.events import Event, Status
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_ROOMS_MAX, QUERY_TOPICS_MAX
@@ -42,14 +50,16 @@ from presence_actors.errors import UsageError
 from presence_actors.runtime.transports import Transport
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
+from presence_actors.signing.names import Exact, Name, Prefix, names_in, revoked_as
 from presence_actors.signing.slips import slip_in, slip_in_token_key
-from presence_actors.signing.tokens import KEY_REMEDY, checked_profile, mint, mint_permit
+from presence_actors.signing.tokens import KEY_REMEDY, NameList, checked_profile, mint, mint_permit
 from presence_actors.signing.webhooks import webhook_keys
 from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = ["AsyncBackend", "Signer"]
 
 T = TypeVar("T")
+_Moment = int | str | dt.datetime | dt.timedelta
 
 #: The names in one URL. A gateway takes 40 kB, but a proxy often only 8 kB.
 _URL_NAMES_BYTES: Final = 7_000
@@ -100,7 +110,8 @@ class Signer:
 
     Args:
         urls: The HTTP or WebSocket URLs of one or more gateways, in order of preference.
-        key: The secret or the private key in PEM that signs tokens; None in development mode.
+        key: The secret or the private key in PEM that signs tokens. Leave it out in development
+            mode.
         webhook_key: The content of the webhook key file, for `read_webhook`.
         namespace: The tenant of all tokens and calls.
         timeout_s: How long each request is tried, over all gateways.
@@ -116,20 +127,23 @@ class Signer:
         self,
         urls: str | Iterable[str],
         *,
-        key: str | bytes | None = None,
+        key: str | bytes | UnsetType = UNSET,
         webhook_key: str | bytes | None = None,
         namespace: str = DEFAULT_NAMESPACE,
         timeout_s: float = 10.0,
     ) -> None:
+        has_key = is_given(key, "key", without="for development mode")
         access = Access(
             base_urls(urls),
-            None if key is None else usual_reading(_bytes(key, "key")),
+            usual_reading(_bytes(key, "key")) if has_key else None,
             () if webhook_key is None else (*webhook_keys(_bytes(webhook_key, "webhook_key")),),
         )
         if not access.urls:
             raise UsageError("urls is empty", remedy="give the URL of at least one gateway")
         _check_timeout(timeout_s)
-        self._gateways = Gateways(access, namespace, timeout_s, self._transport())
+        self._gateways = Gateways(
+            access, string_of(namespace, "namespace"), timeout_s, self._transport()
+        )
         self.token("anybody")  # Reports a bad key or namespace here, and not at the first call.
         if slip := slip_in_token_key(access.key or b""):
             _warn(f"key {slip}, unless the service has the very same.")
@@ -146,70 +160,68 @@ class Signer:
 
     @property
     def namespace(self) -> str:
-        """The tenant of all tokens and calls. Compare it with that of each webhook."""
+        """The tenant of all tokens and calls."""
         return self._gateways.namespace
 
     def token(  # noqa: PLR0913  # one for each claim
         self,
         user: str,
         *,
-        join: Iterable[str] | None = None,
-        watch: Iterable[str] | None = None,
-        say: Iterable[str] | None = None,
-        users: Iterable[str] | None = None,
+        join: NameList = UNSET,
+        watch: NameList = UNSET,
+        say: NameList = UNSET,
+        users: NameList = UNSET,
         ttl_s: int = 3_600,
-        token_id: str | None = None,
+        token_id: str | UnsetType = UNSET,
         ephemeral: bool = False,
         profile: Mapping[str, object] | None = None,
-        keep: Iterable[str] | None = None,
-        visible_in: Iterable[str] | None = None,
+        keep: NameList = UNSET,
+        visible_in: NameList = UNSET,
     ) -> str:
         """Return a login token for a user's clients.
 
-        With any of the rooms to `join`, `watch` or `say` something in, or the `users` to watch, the
-        token opens only those. A `*` at the end of a name stands for anything. The `profile`,
-        such as a name and an avatar, appears in the user's entries in rooms. In the rooms to
-        `keep`, the user counts for triggers even while invisible. In those of `visible_in`, she is
-        then an ordinary member. These two lists open and close no room.
-
-        **With None for all four, it opens every room and user,** unless the service is closed. So
-        write `teams.get(user, [])`: an empty list opens nothing.
+        It opens the rooms to `join`, `watch` or `say` something in, and the `users` to watch. Each
+        is a list of literal names and of `Prefix`es; None is an empty list. The `profile`, such as
+        a name and an avatar, appears in the user's entries in rooms. In the rooms to `keep`, the
+        user counts for triggers even while invisible. In those of `visible_in`, she is then an
+        ordinary member. These two lists open and close no room, and take a name that ends in `*`
+        only as `Exact`.
         """
         return mint(
             user_of(user),
             key=self._gateways.access.key,
-            ttl_ms=int(ttl_s * 1_000),
+            ttl_ms=_span_ms(ttl_s, "ttl_s"),
             namespace=self._gateways.namespace,
-            join=_claim(join, "join"),
-            watch=_claim(watch, "watch"),
-            say=_claim(say, "say"),
-            users=_claim(users, "users"),
-            token_id=token_id,
+            join=join,
+            watch=watch,
+            say=say,
+            users=users,
+            token_id=_token_id(token_id),
             ephemeral=ephemeral,
             profile=profile,
-            keep=_claim(keep, "keep"),
-            visible_in=_claim(visible_in, "visible_in"),
+            keep=keep,
+            visible_in=visible_in,
         )
 
     def permit(  # noqa: PLR0913  # one for each claim
         self,
         user: str,
         *,
-        join: Iterable[str] | None = None,
-        watch: Iterable[str] | None = None,
-        say: Iterable[str] | None = None,
-        users: Iterable[str] | None = None,
+        join: NameList = UNSET,
+        watch: NameList = UNSET,
+        say: NameList = UNSET,
+        users: NameList = UNSET,
         ttl_s: int = 3_600,
-        token_id: str | None = None,
+        token_id: str | UnsetType = UNSET,
         profile: Mapping[str, object] | None = None,
-        keep: Iterable[str] | None = None,
-        visible_in: Iterable[str] | None = None,
+        keep: NameList = UNSET,
+        visible_in: NameList = UNSET,
     ) -> str:
         """Return a permit that adds exactly these rooms and users to a user's token.
 
-        In the rooms to `join`, the keys of `profile` override those of the token's profile. In
-        those of them to `keep`, the user counts for triggers even while invisible. In those of
-        `visible_in`, she is then an ordinary member.
+        It takes no `Prefix`. In the rooms to `join`, the keys of `profile` override those of the
+        token's profile. In those of them to `keep`, the user counts for triggers even while
+        invisible. In those of `visible_in`, she is then an ordinary member.
         """
         key = self._gateways.access.key
         if key is None:
@@ -217,33 +229,43 @@ class Signer:
         return mint_permit(
             user_of(user),
             key=key,
-            ttl_ms=int(ttl_s * 1_000),
+            ttl_ms=_span_ms(ttl_s, "ttl_s"),
             namespace=self._gateways.namespace,
-            join=_claim(join, "join"),
-            watch=_claim(watch, "watch"),
-            say=_claim(say, "say"),
-            users=_claim(users, "users"),
-            token_id=token_id,
+            join=join,
+            watch=watch,
+            say=say,
+            users=users,
+            token_id=_token_id(token_id),
             profile=profile,
-            keep=_claim(keep, "keep"),
-            visible_in=_claim(visible_in, "visible_in"),
+            keep=keep,
+            visible_in=visible_in,
         )
 
     def read_webhook(
         self, headers: webhooks.Headers, body: bytes | str
-    ) -> webhooks.StatusChange | webhooks.Gone:
-        """Return what a webhook request reports; `type` says which. It may be of any namespace.
+    ) -> webhooks.StatusChange | webhooks.Gone | webhooks.OtherNamespace:
+        """Return what a webhook request reports about this namespace; `type` says what it is.
 
         Raises:
             WebhookRefused: The request is forged, altered, or more than 5 minutes old.
         """
-        return webhooks.read(self._receiver_keys(), headers, _bytes(body, "body"), time.time())
+        event = self.read_any_webhook(headers, body)
+        if event.namespace == self.namespace:
+            return event
+        _warn(
+            f"read_webhook has skipped a webhook of the namespace {event.namespace!r}; to serve "
+            "several, call read_any_webhook; see CHANGELOG.md#say-whose-webhooks-you-read"
+        )
+        return webhooks.OtherNamespace(event.namespace)
 
-    def _receiver_keys(self) -> Sequence[bytes]:
+    def read_any_webhook(
+        self, headers: webhooks.Headers, body: bytes | str
+    ) -> webhooks.StatusChange | webhooks.Gone:
+        """Do what `read_webhook` does, for a receiver that serves all namespaces."""
         keys = self._gateways.access.webhook_keys
         if not keys:
             raise UsageError("the backend has no key for webhooks", remedy="give webhook_key=")
-        return keys
+        return webhooks.read(keys, headers, _bytes(body, "body"), time.time())
 
 
 class AsyncBackend(Signer):
@@ -370,15 +392,10 @@ class AsyncBackend(Signer):
         rooms as `partial` and its statuses as uncertain.
 
         It follows up to 2,000 names of 32 kB in all. They go into one URL, which a proxy must
-        allow. Names are literal, so one that ends in `*` causes a warning.
+        allow.
         """
         topics = [topic_of(room) for room in _names(rooms, "rooms")]
         names = list(_users(users).values())
-        _warn_of_patterns(
-            [*topics, *names],
-            "To learn who has left any of many rooms, set triggers with when_gone; for the "
-            "statuses of all users, receive webhooks",
-        )
         lists = (("topics", topics), ("users", names))
         query = "&".join(f"{key}={_listed(values)}" for key, values in lists if values)
         if not query:
@@ -390,10 +407,11 @@ class AsyncBackend(Signer):
             )
         return follow(self._gateways, f"/v1/events?{query}", EventReader(topics, names))
 
-    async def explain(self, user: str, *, watcher: str | None = None) -> dict[str, Any]:
+    async def explain(self, user: str, *, watcher: str | UnsetType = UNSET) -> dict[str, Any]:
         """Return why a user has a status, as JSON for operators. It reveals invisible users."""
-        seen_by = "" if watcher is None else f"&watcher={_quoted(user_of(watcher))}"
-        path = f"/v1/explain?user={_quoted(user_of(user))}{seen_by}"
+        path = f"/v1/explain?user={_quoted(user_of(user))}"
+        if is_given(watcher, "watcher", without="to apply no blocks"):
+            path += f"&watcher={_quoted(user_of(watcher))}"
         call = Call("GET", path, (Scope.EXPLAIN,), silence_s=_PATIENT_S)
         return await self._gateways.ask(call, dict[str, Any])
 
@@ -407,18 +425,27 @@ class AsyncBackend(Signer):
     async def set_intent(
         self,
         user: str,
-        status: str = "",
+        status: str | UnsetType = UNSET,
         *,
-        text: str = "",
-        emoji: str = "",
-        until: int | str | dt.datetime | dt.timedelta | None = None,
+        text: str | UnsetType | None = UNSET,
+        emoji: str | UnsetType | None = UNSET,
+        until: _Moment | UnsetType | None = UNSET,
     ) -> None:
-        """Set a user's status on all devices: `away`, `dnd` or `invisible`. Without, clear it.
+        """Replace a user's intent on all devices: `away`, `dnd`, `invisible`, or `online` for none.
 
-        This replaces the whole intent, and so **ends `invisible`**; `update_intent` does not.
-        `until` is a time with a zone or its ISO text, milliseconds since 1970, or a span from now.
+        With no argument but the user, clear it. A text without a status leaves her `invisible`, and
+        `until` then ends only the text. That is a time with a zone or its ISO text, milliseconds
+        since 1970, or a span from now.
         """
-        body = {"status": status, "text": text, "emoji": emoji, "until": _wall_ms(until)}
+        end = until if until is None or until is UNSET else _wall_ms(until)
+        intent = intent_of(status, text, emoji, end)
+        body = {"status": intent.status or "", **intent.changes, "until": intent.until}
+        # Gateways take an empty body as a clearing, and an empty status beside a text as none.
+        is_empty = not any(body.values())
+        if intent.keeps_hiding and is_empty:
+            body["until"] = int(time.time() * 1_000)
+        elif intent.status == "" and not is_empty:
+            body["status"] = "online"
         await self._command("PUT", f"{_path(user)}/intent", Scope.INTENT, body)
 
     async def update_intent(
@@ -434,7 +461,7 @@ class AsyncBackend(Signer):
         name: str,
         data: Mapping[str, object],
         *,
-        until: int | str | dt.datetime | dt.timedelta,
+        until: _Moment,
         offline: bool = False,
     ) -> None:
         """Show what a user is doing, without changing the status or the intent.
@@ -475,22 +502,25 @@ class AsyncBackend(Signer):
         user: str,
         session: str,
         *,
-        rooms: Mapping[str, Mapping[str, object]] | None = None,
+        rooms: Mapping[str, Mapping[str, object]] | UnsetType = UNSET,
         status: str = "online",
         device: str = "web",
-        lease_s: float | None = None,
+        lease_s: float | UnsetType = UNSET,
         profile: Mapping[str, object] | None = None,
     ) -> HttpSession:
         """Keep a device without a socket online, in exactly these rooms and with these metas.
 
         `session` names the device among the user's. Repeat the call before the lease ends.
         """
-        if not isinstance(rooms, Mapping | None):
+        if not is_given(rooms, "rooms", without="to leave all rooms"):
+            rooms = {}
+        if not isinstance(rooms, Mapping):
             raise UsageError("rooms is no dictionary", remedy="give {room: meta}")
-        metas = {room: dict(meta) for room, meta in (rooms or {}).items()}
+        metas = {room: dict(meta) for room, meta in rooms.items()}
         for room, meta in metas.items():
             checked(Set(topic=room, meta=meta))
-        lease = None if lease_s is None else f"{round(lease_s * 1_000)}ms"
+        has_lease = is_given(lease_s, "lease_s", without="for three heartbeats")
+        lease = f"{_span_ms(lease_s, 'lease_s')}ms" if has_lease else None
         body: dict[str, object] = {
             "rooms": metas,
             "status": status,
@@ -507,15 +537,16 @@ class AsyncBackend(Signer):
         await self._command("DELETE", _session_path(user, session), Scope.PUBLISH)
 
     async def kick(
-        self, user: str, *, reason: str = "", revoke: bool = False, ref: str | None = None
+        self, user: str, *, reason: str = "", revoke: bool = False, ref: str | UnsetType = UNSET
     ) -> None:
         """End all sessions of a user, or the one that has the entry `ref`.
 
-        A `ref` of None means all. With `revoke`, also refuse the user's tokens up to the end of
-        this second.
+        With `revoke`, also refuse the user's tokens up to the end of this second.
         """
-        one = "" if ref is None else f"/{_quoted(string_of(ref, 'ref'))}"
-        path = f"{_path(user)}/sessions{one}?reason={_quoted(reason)}"
+        path = f"{_path(user)}/sessions"
+        if is_given(ref, "ref", without="to end all sessions"):
+            path += f"/{_segment(ref, 'ref')}"
+        path += f"?reason={_quoted(string_of(reason, 'reason'))}"
         call = Call("DELETE", path, (Scope.KICK,))
         if revoke:
             scopes = (Scope.KICK, Scope.REVOKE)
@@ -546,25 +577,30 @@ class AsyncBackend(Signer):
         await self._command("PUT", f"{_path(user)}/privacy", Scope.PRIVACY, body)
 
     async def revoke(
-        self, user: str, *, room: str | None = None, users: Iterable[str] | None = None
+        self,
+        user: str,
+        *,
+        room: Name | UnsetType = UNSET,
+        users: Iterable[Name] | UnsetType = UNSET,
     ) -> None:
         """Refuse a user's tokens and permits up to the end of this second.
 
-        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing,
-        but None for both revokes everything.
+        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing.
+        Give a name that ends in `*` as `Exact`, which also revokes the names that begin with it.
         """
         body = {"user": user_of(user), "issued_before": int(time.time())}
-        limits: list[dict[str, object]] = [] if room is None else [{"room": room}]
-        parts = _parts(_users(() if users is None else users).values())
-        limits += [{"users": part} for part in parts]
-        for limit in [{}] if room is None and users is None else limits:
+        limits: list[dict[str, object]] = [{}] if room is UNSET and users is UNSET else []
+        if is_given(room, "room", without="to revoke all her tokens"):
+            limits += [{"room": revoked_as(name, "room")} for name in names_in([room], "room")]
+        if is_given(users, "users", without="to revoke all her tokens"):
+            watched = _users([revoked_as(name, "users") for name in names_in(users, "users")])
+            limits += [{"users": part} for part in _parts(watched.values())]
+        for limit in limits:
             await self._command("POST", "/v1/revocations", Scope.REVOKE, {**body, **limit})
 
-    async def revoke_token(
-        self, token_id: str, *, until: int | str | dt.datetime | dt.timedelta
-    ) -> None:
+    async def revoke_token(self, token_id: str, *, until: _Moment) -> None:
         """Refuse the token or permit with this `token_id`, which expires by `until`."""
-        body = {"jti": token_id, "exp": -(-(_wall_ms(until) or 0) // 1_000)}
+        body = {"jti": token_id, "exp": -(-_wall_ms(until) // 1_000)}
         await self._command("POST", "/v1/revocations", Scope.REVOKE, body)
 
     async def revoke_all(self) -> None:
@@ -590,8 +626,8 @@ class AsyncBackend(Signer):
         self,
         id: str,  # noqa: A002  # its name
         *,
-        user: str | None = None,
-        room: str | None = None,
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
         after_s: float = 15,
     ) -> None:
         """Ask for one webhook, `Gone`, once a user has certainly been gone for `after_s`.
@@ -602,19 +638,15 @@ class AsyncBackend(Signer):
         repeated webhook cannot hit a newer grant.
         """
         path, body = _trigger_path(id), _awaited(user, room)
-        if not hasattr(after_s, "__round__") or not 0 < after_s < math.inf:
-            raise UsageError(f"after_s = {after_s!r:.40}: give a number of seconds, such as 15")
-        if room is not None:
-            _warn_of_patterns([topic_of(room)], "Set a trigger for each room")
-        body["after"] = f"{round(after_s * 1_000)}ms"
+        body["after"] = f"{_span_ms(after_s, 'after_s')}ms"
         await self._command("PUT", path, Scope.TRIGGER, body)
 
     async def cancel_when_gone(
         self,
         id: str,  # noqa: A002  # its name
         *,
-        user: str | None = None,
-        room: str | None = None,
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
     ) -> bool:
         """End the trigger that has this id, user and room. Its webhook may be under way.
 
@@ -627,16 +659,16 @@ class AsyncBackend(Signer):
     def triggers(
         self,
         *,
-        user: str | None = None,
-        room: str | None = None,
-        id: str | None = None,  # noqa: A002  # its name
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
+        id: str | UnsetType = UNSET,  # noqa: A002  # its name
     ) -> AsyncTriggers:
         """Return the armed triggers that match all given names, and what each waits for.
 
         They come in no particular order. Afterwards, `complete` of the result says whether some
         may be missing.
         """
-        chosen = _query(_given(user, room) | ({} if id is None else {"id": _trigger_id(id)}))
+        chosen = _query(_trigger_names(user=user, room=room, id=id))
         pages = partial(self._pages, "/v1/triggers", TriggersPage, *chosen, scope=Scope.TRIGGER)
         return AsyncTriggers(pages)
 
@@ -662,14 +694,21 @@ def _check_timeout(timeout_s: float) -> None:
         raise UsageError(f"timeout_s = {timeout_s!r:.40}: must be a number greater than 0")
 
 
+def _span_ms(seconds: Any, what: str) -> int:  # noqa: ANN401  # any kind of number
+    if not hasattr(seconds, "__round__") or not 0 < seconds < math.inf:
+        raise UsageError(f"{what} = {seconds!r:.40}: give a number of seconds, such as 15")
+    return int(round(seconds * 1_000))  # noqa: RUF046  # not all numbers round to an int
+
+
+def _token_id(token_id: str | UnsetType) -> str | None:
+    return token_id if is_given(token_id, "token_id", without="for a token without an id") else None
+
+
 def _names(names: Iterable[str], what: str) -> list[str]:
-    if isinstance(names, str):
-        raise UsageError(f"{what} is one string", remedy="give a list of names")
-    return [string_of(name, f"{what}[{index}]") for index, name in enumerate(names)]
-
-
-def _claim(names: Iterable[str] | None, what: str) -> list[str] | None:
-    return None if names is None else _names(names, what)
+    listed = names_in(names, what)
+    if any(isinstance(name, Prefix | Exact) for name in listed):
+        raise UsageError(f"{what} takes only plain names", remedy="list each as a string")
+    return [string_of(name, what) for name in listed]
 
 
 def _users(users: Iterable[str]) -> dict[str, str]:
@@ -689,10 +728,15 @@ def _path(user: str) -> str:
     return f"/v1/users/{_quoted(user_of(user))}"
 
 
+def _segment(name: str, what: str) -> str:
+    """Return a name for a path. An empty one would name another route."""
+    if not string_of(name, what):
+        raise UsageError(f"{what} is empty")
+    return _quoted(name)
+
+
 def _session_path(user: str, session: str) -> str:
-    if not string_of(session, "session"):
-        raise UsageError("session is empty", remedy="give the device a stable name")
-    return f"{_path(user)}/presence/{_quoted(session)}"
+    return f"{_path(user)}/presence/{_segment(session, 'session')}"
 
 
 def _trigger_id(given: str) -> str:
@@ -709,27 +753,28 @@ def _trigger_path(given: str) -> str:
     return f"/v1/triggers/{_quoted(_trigger_id(given))}"
 
 
-def _given(user: str | None, room: str | None) -> dict[str, str]:
-    """Return those of a trigger's two names that are given, as gateways spell them."""
-    names = {} if user is None else {"user": user_of(user)}
-    return names if room is None else {**names, "room": topic_of(room)}
+def _trigger_names(**names: str | UnsetType) -> dict[str, str]:
+    """Return those of a trigger's names that are given, as gateways spell them."""
+    spellings: dict[str, Callable[[str], str]] = {
+        "user": user_of,
+        "room": topic_of,
+        "id": _trigger_id,
+    }
+    return {
+        what: spellings[what](name)
+        for what, name in names.items()
+        if is_given(name, what, without=f"for any {what}")
+    }
 
 
-def _awaited(user: str | None, room: str | None) -> dict[str, str]:
-    if user is None and room is None:
+def _awaited(user: str | UnsetType, room: str | UnsetType) -> dict[str, str]:
+    if user is UNSET and room is UNSET:
         raise UsageError("a trigger waits for a user or a room", remedy="give user=, room= or both")
-    return _given(user, room)
+    return _trigger_names(user=user, room=room)
 
 
 def _query(parameters: Mapping[str, str]) -> list[str]:
     return [f"{name}={_quoted(value)}" for name, value in parameters.items()]
-
-
-def _warn_of_patterns(names: Iterable[str], advice: str) -> None:
-    """Warn if a name looks like a token's pattern. It is a valid name too."""
-    name = next((one.removeprefix("room:") for one in names if one.endswith("*")), None)
-    if name is not None:
-        _warn(f'"{name}" means exactly that name here: only tokens take * as a pattern. {advice}.')
 
 
 def _warn(message: str) -> None:
@@ -759,15 +804,13 @@ def _parts(
         yield part
 
 
-def _wall_ms(until: int | str | dt.datetime | dt.timedelta | None) -> int | None:
+def _wall_ms(until: _Moment) -> int:
     """Return a fixed time, so that a repeated request means the same."""
     if isinstance(until, dt.timedelta):
         until = dt.datetime.now(dt.UTC) + until
     if isinstance(until, str):
         with contextlib.suppress(ValueError):
             until = dt.datetime.fromisoformat(until.strip())
-    if until is None:
-        return None
     if not isinstance(until, dt.datetime):
         if isinstance(until, str) or not hasattr(until, "__int__") or not math.isfinite(until):
             raise UsageError(

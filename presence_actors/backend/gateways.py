@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from presence_actors.core.grants import Scope
+from presence_actors.core.ids import BACKEND_USER
 from presence_actors.errors import PresenceError, RemoteProtocolError, Unavailable, UsageError
 from presence_actors.runtime.gateway_urls import api_root, base_url
 from presence_actors.runtime.http_proxy import bypass_proxy
@@ -39,8 +40,6 @@ __all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
 
 T = TypeVar("T")
 
-#: The `sub` of the backend's own tokens. A user of this name would share its blocks.
-_NAME: Final = "(backend)"
 #: After all gateways have failed, the pause before the next round doubles from this.
 _PAUSE_S: Final = 0.1
 _PAUSE_S_MAX: Final = 2.0
@@ -260,7 +259,7 @@ class _Attempts:
             bypass_proxy([url])
         if gateways.token is None:
             token = mint(
-                _NAME,
+                BACKEND_USER,
                 key=self._key,
                 ttl_ms=call.token_ms,
                 namespace=gateways.namespace,

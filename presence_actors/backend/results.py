@@ -79,6 +79,11 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     left_at: int | None = None
 
+    @property
+    def target(self) -> dict[str, str]:
+        """Those of `user` and `room` that it has, as in ``cancel_when_gone(id, **target)``."""
+        return {what: name for what, name in (("user", self.user), ("room", self.room)) if name}
+
 
 class Page(msgspec.Struct, Generic[T], frozen=True, kw_only=True):
     """One answer of a route that lists."""

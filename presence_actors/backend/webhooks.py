@@ -12,7 +12,7 @@ from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import PresenceError
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["Gone", "Headers", "StatusChange", "WebhookRefused", "read"]
+__all__ = ["Gone", "Headers", "OtherNamespace", "StatusChange", "WebhookRefused", "read"]
 
 #: How far a request's time may be from ours, as in the libraries of Standard Webhooks.
 _TOLERANCE_S: Final = 300
@@ -70,6 +70,14 @@ class Gone(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     #: The time of that leave in milliseconds since 1970, if the service knows it.
     left_at: int | None = None
+
+
+class OtherNamespace(msgspec.Struct, frozen=True):
+    """A genuine webhook about another tenant. Answer it with 2xx, or it comes again."""
+
+    type: ClassVar[Literal["presence.other_namespace"]] = "presence.other_namespace"
+
+    namespace: str
 
 
 class _StatusBody(msgspec.Struct, frozen=True, tag=StatusChange.type):

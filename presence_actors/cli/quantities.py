@@ -1,7 +1,7 @@
 """Parses counts, rates, shares, sizes, durations and times of day as people write them.
 
 A parser takes an option's name and its text, and raises `ConfigError`. As a duration, a bare number
-could mean seconds, minutes or milliseconds, so it is refused or gets a warning.
+could mean seconds, minutes or milliseconds, so it is refused.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Final
 
-from presence_actors.cli.output import warn
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError
 
@@ -23,14 +22,12 @@ __all__ = [
     "parse_choice",
     "parse_count",
     "parse_end",
-    "parse_or_warn",
     "parse_rate",
     "parse_share",
     "parse_span",
     "parse_switch",
     "parse_whole",
     "span_text",
-    "unit_warning",
 ]
 
 _DIGITS: Final = r"\d+(?:_\d+)*"
@@ -67,7 +64,6 @@ _SWITCHES: Final = {
     **dict.fromkeys(("false", "no", "off"), False),
 }
 _BARE: Final = re.compile(r"-?\d+(\.\d+)?")
-_NAME_WITH_UNIT: Final = re.compile(r"ms([-_]?max)?\s*$", re.IGNORECASE)
 _SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
 _UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 _TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
@@ -149,22 +145,6 @@ def parse_span(option: str, text: str) -> int:
             if span_ms > 0:
                 return span_ms
     raise ConfigError(option, text, f"must be {_SPAN}")
-
-
-def parse_or_warn(option: str, text: str) -> int:
-    """Parse a duration like `parse_duration`, and print its `unit_warning`."""
-    span_ms = parse_duration(option, text)
-    if warning := unit_warning(option, text):
-        warn(f"warning: {warning}")
-    return span_ms
-
-
-def unit_warning(name: str, text: str) -> str:
-    """Return a warning if neither a duration nor its name has a unit; otherwise an empty text."""
-    number = text.strip()
-    if not _BARE.fullmatch(number) or not float(number) or _NAME_WITH_UNIT.search(name):
-        return ""
-    return f'{name} = {number} means {number} ms; write "{number}s" for seconds, or "{number}ms"'
 
 
 def span_text(span_ms: int) -> str:

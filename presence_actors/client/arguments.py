@@ -9,14 +9,22 @@ import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final
+from typing import Any, Final, TypeGuard, TypeVar
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import BROADCAST_DEPTH_MAX, META_DEPTH_MAX
 from presence_actors.core.session.interface import PermitFetched
-from presence_actors.core.vocabulary import Activity, ClientMessage, Hello, ShowPermit, Speak
+from presence_actors.core.vocabulary import (
+    Activity,
+    ClientMessage,
+    Hello,
+    Intent,
+    ShowPermit,
+    Speak,
+)
 from presence_actors.errors import LoggedOut, Unavailable, UsageError
 from presence_actors.wire.native import decode_client
 from presence_actors.wire.native_messages import check_values
@@ -27,12 +35,16 @@ __all__ = [
     "PermitRenewals",
     "PermitSource",
     "checked",
+    "intent_of",
+    "is_given",
     "string_of",
     "text_of",
     "token_of",
     "topic_of",
     "user_of",
 ]
+
+T = TypeVar("T")
 
 #: A permit, or a plain or async function that returns one.
 PermitSource = str | Callable[[], str | Awaitable[str]]
@@ -76,6 +88,39 @@ def user_of(user: str) -> str:
         return identifier(string_of(user, "user"), what="user")
     except FrameRefused as error:
         raise UsageError(error.message) from error
+
+
+def is_given(value: T | UnsetType | None, what: str, *, without: str) -> TypeGuard[T]:
+    """Return whether an argument was passed. Refuse None, which a failed look-up gives too.
+
+    `without` says what the call does if the argument is left out.
+    """
+    if value is None:
+        raise UsageError(
+            f"{what} is None",
+            remedy=f"give a value, or leave it out {without}; "
+            "see CHANGELOG.md#leave-out-what-you-do-not-mean",
+        )
+    return value is not UNSET
+
+
+def intent_of(
+    status: str | UnsetType, text: object, emoji: object, until: int | UnsetType | None
+) -> Intent:
+    """Return the frame for the arguments of `set_intent`. It has only the fields that are given."""
+    given = {
+        name: value for name, value in (("text", text), ("emoji", emoji)) if value is not UNSET
+    }
+    fields: dict[str, Any] = {name: "" if value is None else value for name, value in given.items()}
+    if is_given(status, "status", without="to keep `invisible`"):
+        fields["status"] = status
+    # Without an end, `invisible` only hides for longer, and a clearing shows nothing.
+    is_clearing = status in ("", "online") and not any(given.values())
+    if until is None and (status == "invisible" or is_clearing):
+        until = UNSET
+    if is_given(until, "until", without="for an intent without an end"):
+        fields["until"] = until
+    return Intent(**fields)
 
 
 def string_of(name: object, what: str) -> str:

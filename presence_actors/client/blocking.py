@@ -27,6 +27,8 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from msgspec import UNSET, UnsetType
+
 from presence_actors.client import client as asyncio_client
 from presence_actors.client import events as asyncio_events
 from presence_actors.client import room as asyncio_room
@@ -463,13 +465,13 @@ class PresenceClient:
 
     def set_intent(
         self,
-        status: str = "",
+        status: str | UnsetType = UNSET,
         *,
-        text: str = "",
-        emoji: str = "",
-        until: int | dt.datetime | None = None,
+        text: str | UnsetType | None = UNSET,
+        emoji: str | UnsetType | None = UNSET,
+        until: int | dt.datetime | UnsetType | None = UNSET,
     ) -> None:
-        """Replace the intent, which can end `invisible`; see `presence_actors.PresenceClient`."""
+        """Replace the user's intent, or clear it; see `presence_actors.PresenceClient`."""
         self._loop.run(self._client.set_intent(status, text=text, emoji=emoji, until=until))
 
     def update_intent(self, *, text: str | None = None, emoji: str | None = None) -> None:

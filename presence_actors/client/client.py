@@ -17,10 +17,13 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self, assert_never
 
+from msgspec import UNSET, UnsetType
+
 from presence_actors.client.arguments import (
     PermitRenewals,
     PermitSource,
     checked,
+    intent_of,
     text_of,
     topic_of,
     user_of,
@@ -82,7 +85,6 @@ from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,
     Hello,
-    Intent,
     KeyRange,
     Ok,
     OwnIntent,
@@ -481,19 +483,19 @@ class PresenceClient:
 
     async def set_intent(
         self,
-        status: str = "",
+        status: str | UnsetType = UNSET,
         *,
-        text: str = "",
-        emoji: str = "",
-        until: int | dt.datetime | None = None,
+        text: str | UnsetType | None = UNSET,
+        emoji: str | UnsetType | None = UNSET,
+        until: int | dt.datetime | UnsetType | None = UNSET,
     ) -> None:
         """Set the user's status for all devices. The intent persists while no device is connected.
 
-        This replaces the whole intent, so any other status **ends `invisible`**, and so does giving
-        only a text. `update_intent` keeps the status.
+        This replaces the whole intent, and without arguments clears it. But a text without a status
+        leaves her `invisible`, and `until` then ends only the text.
 
         Args:
-            status: ``away``, ``dnd``, ``invisible``, or ``online`` to clear the intent.
+            status: ``away``, ``dnd``, ``invisible``, or ``online`` for none.
             text: A short text to display with the status.
             emoji: An emoji to display with the status.
             until: When the intent expires: a timezone-aware datetime, or Unix time in milliseconds.
@@ -505,7 +507,7 @@ class PresenceClient:
                     remedy="use datetime.now(datetime.UTC) + timedelta(...)",
                 )
             until = int(until.timestamp() * 1000)
-        await self.ask(Intent(status=status, text=text, emoji=emoji, until=until))
+        await self.ask(intent_of(status, text, emoji, until))
 
     async def update_intent(self, *, text: str | None = None, emoji: str | None = None) -> None:
         """Change the text or emoji of the user's intent, and keep its status and expiry.

@@ -148,17 +148,19 @@ class Message(msgspec.Struct, frozen=True):
     #: The sender, as the gateway has verified it. None for HTTP and some Supabase senders.
     user: str | None
     #: With `user`: the sending device, as the key of its entry in `Room.entries`. Equality ignores
-    #: it, so that a test can spell out what it expects.
+    #: this field and the next, so that a test can spell out what it expects.
     ref: str | None = None
+    #: Whether your backend has sent it. No user can set this.
+    from_backend: bool = False
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Message) and astuple(self)[:-1] == astuple(other)[:-1]
+        return isinstance(other, Message) and astuple(self)[:-2] == astuple(other)[:-2]
 
     def __ne__(self, other: object) -> bool:
         return not self == other
 
     def __hash__(self) -> int:
-        return hash(astuple(self)[:-1])
+        return hash(astuple(self)[:-2])
 
 
 class Typing(msgspec.Struct, frozen=True):
@@ -272,7 +274,9 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one 
         case CountHappened():
             return Count(event.topic, event.users, event.devices)
         case MessageCame(frame=frame):
-            return Message(frame.topic, frame.event, frame.payload, frame.user, frame.ref)
+            return Message(
+                frame.topic, frame.event, frame.payload, frame.user, frame.ref, frame.from_backend
+            )
         case TypingHappened():
             return Typing(event.topic, list(event.users))
         case LagHappened():

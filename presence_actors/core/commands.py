@@ -83,7 +83,8 @@ class AmendIntent(msgspec.Struct, frozen=True, tag=True):
     """Change the text or the emoji of a user's intent, and keep the rest."""
 
     user: UserId
-    change: Amend
+    #: An `Intent` here is one that `keeps_hiding`.
+    change: Amend | Intent
 
 
 class ReadIntent(msgspec.Struct, frozen=True, tag=True):

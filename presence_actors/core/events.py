@@ -271,6 +271,8 @@ class BroadcastPosted(msgspec.Struct, frozen=True, tag=True):
     namespace: str
     broadcasts: list[Broadcast]
     sender: UserId | None = None
+    #: Whether the sender is an app server.
+    from_backend: bool = False
 
 
 class PermitShown(msgspec.Struct, frozen=True, tag=True):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -94,6 +94,10 @@ class Names(msgspec.Struct, frozen=True, gc=False):
             tuple(one for one in given if not one.endswith("*")),
             tuple(one[:-1] for one in given if one.endswith("*")),
         )
+
+    def including(self, names: Sequence[str]) -> Names:
+        """Return these names too, each literally."""
+        return Names(tuple(sorted([*self.exact, *names])), self.prefixes) if names else self
 
     def __contains__(self, name: str) -> bool:
         index = bisect_left(self.exact, name)

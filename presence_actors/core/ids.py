@@ -12,6 +12,9 @@ from functools import lru_cache
 from typing import Final, NewType
 
 __all__ = [
+    "BACKEND_USER",
+    "CONSOLE_USER",
+    "SERVICE_USERS",
     "ConnectionId",
     "Namespace",
     "NodeId",
@@ -55,6 +58,12 @@ Topic = NewType("Topic", str)
 """``namespace/room:lobby`` or ``namespace/user:alice``: the unit of placement and subscription."""
 ConnectionId = NewType("ConnectionId", int)
 RequestId = NewType("RequestId", int)
+
+#: The `sub` of the tokens of the kits and the command line, and that of the console.
+BACKEND_USER: Final = UserId("(backend)")
+CONSOLE_USER: Final = UserId("(console)")
+#: No user can have these ids, and no block applies to them.
+SERVICE_USERS: Final = frozenset({BACKEND_USER, CONSOLE_USER})
 
 
 def mint_node_id(name: NodeName, *, start_wall_ms: int, random_64: int) -> NodeId:

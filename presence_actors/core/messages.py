@@ -669,6 +669,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     ref: str | None = None
     #: As in `EntryValue`.
     stays_visible: bool = False
+    #: As in `MessageFrame`. A replica of 0.5.0 drops this field, so it is never set by mistake.
+    from_backend: bool = False
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

@@ -181,6 +181,8 @@ class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     restated: bool = False
     #: When the text or the emoji was last amended. Encoded only if set.
     amended: WallMs | None = None
+    #: When the text and the emoji of an invisible user expire by themselves. Encoded only if set.
+    text_until: WallMs | None = None
 
 
 class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -237,8 +239,8 @@ def encode_value(
     elif isinstance(value, NotifiedValue) and not value.ephemeral:
         fields = fields[: -1 if value.zones else -2]
     elif isinstance(value, IntentValue):
-        fields = (*fields[:-3], goodbye_fields(value.instead), value.restated, value.amended)
-        fields = fields if value.amended else fields[:-1]
+        fields = (*fields[:4], goodbye_fields(value.instead), *fields[5:])
+        fields = fields[: 8 if value.text_until else 7 if value.amended else 6]
     return _ENCODER.encode(fields)
 
 

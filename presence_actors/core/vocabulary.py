@@ -287,17 +287,37 @@ class Unset(msgspec.Struct, frozen=True, tag="unset", kw_only=True, omit_default
 
 
 class Intent(msgspec.Struct, frozen=True, tag="intent", kw_only=True, omit_defaults=True):
-    """Set the status that the user shows on all devices. An empty status clears it."""
+    """Replace what the user shows on all devices. With nothing to show, clear it."""
 
     id: int | str | None = None
-    status: str = ""
-    text: str = ""
-    emoji: str = ""
+    #: Both ``online`` and an empty one stand for none. If it is missing, see `keeps_hiding`.
+    status: str | None = None
+    text: str | None = None
+    emoji: str | None = None
     until: int | None = None
     #: The age of the intent, if the client could not send it at once.
     age_ms: int = 0
     #: When the user chose it, in server time. Dates a frame that waited at a stalled gateway.
     made: int | None = None
+
+    @property
+    def chosen(self) -> str:
+        """The status as a record has it: empty for none."""
+        return "" if self.status in (None, "online") else str(self.status)
+
+    @property
+    def keeps_hiding(self) -> bool:
+        """Whether it has fields but no status, and so must not end `invisible`.
+
+        >>> Intent(text="").keeps_hiding, Intent(status="", text="x").keeps_hiding
+        (True, False)
+        """
+        return self.status is None and (self.text, self.emoji, self.until) != (None, None, None)
+
+    @property
+    def changes(self) -> dict[str, str]:
+        """The texts to replace, as in `Amend`."""
+        return {"text": self.text or "", "emoji": self.emoji or ""}
 
 
 class Amend(msgspec.Struct, frozen=True, tag="amend", kw_only=True, omit_defaults=True):
@@ -624,6 +644,8 @@ class MessageFrame(msgspec.Struct, frozen=True, tag="message", kw_only=True, omi
     user: UserId | None = None
     #: With `user`: the `Entry.ref` that the sending device has in the room once it has joined.
     ref: str | None = None
+    #: Whether an app server has sent it. No user can set this.
+    from_backend: bool = False
 
 
 class Pong(msgspec.Struct, frozen=True, tag="pong", kw_only=True, omit_defaults=True):

@@ -379,7 +379,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     ),
     ApiRoute(
         "PUT /v1/users/{user}/intent",
-        "Replace a user's intent: the status shown on all devices. This can end `invisible`.",
+        "Replace a user's intent: the status shown on all devices. A status ends `invisible`.",
         {200: ("The intent.", commands.Chosen)} | _USUAL | _errors(413, 429),
         scope=Scope.INTENT,
         or_own=True,

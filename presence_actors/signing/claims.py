@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -11,19 +11,17 @@ from msgspec import UNSET, UnsetType
 from presence_actors.core.grants import Grants, Names
 from presence_actors.core.ids import Namespace
 from presence_actors.core.limits import PERMISSION_MS_MAX
-from presence_actors.wire.validation import ROOM, identifier, plain_value, room_topic
+from presence_actors.wire.validation import ROOM, identifier, room_topic
 
 __all__ = [
     "AUDIENCE",
     "DEFAULT_NAMESPACE",
-    "KEEP_CLAIM",
     "LIFETIME_RULE",
     "NAMESPACE_RULE",
-    "VISIBLE_CLAIM",
+    "Literals",
     "PermissionClaims",
+    "Rooms",
     "is_namespace",
-    "named_rooms",
-    "permission_claims",
 ]
 
 LIFETIME_RULE: Final = (
@@ -31,9 +29,6 @@ LIFETIME_RULE: Final = (
 )
 
 AUDIENCE: Final = "presence"
-#: No key of `rooms`, since that would restrict a token.
-KEEP_CLAIM: Final = "presence_keep"
-VISIBLE_CLAIM: Final = "presence_visible_in"
 DEFAULT_NAMESPACE: Final = Namespace("default")
 _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
@@ -50,66 +45,75 @@ class Rooms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     say: tuple[str, ...] = ()
 
 
-class PermissionClaims(msgspec.Struct, frozen=True, kw_only=True):
-    """Both claims. A missing one is `UNSET`; null is malformed, so it never opens everything."""
+class Literals(Rooms, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The claim ``presence_literal``: further names for each list, in which `*` is a character.
+
+    A gateway of 0.5.0 skips it, and so opens less.
+    """
+
+    users: tuple[str, ...] = ()
+    keep: tuple[str, ...] = ()
+    visible_in: tuple[str, ...] = ()
+
+
+_NO_LITERALS: Final = Literals()
+_Reading = Callable[[Iterable[str]], Names]
+
+
+class PermissionClaims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The claims with names. A missing one is `UNSET`; null is malformed, so it never opens all.
+
+    Each method takes `Names.matching` for a login token, and `Names.literal` for a permit. It
+    raises `FrameRefused` if a name is invalid.
+    """
 
     rooms: Rooms | UnsetType = UNSET
     users: tuple[str, ...] | UnsetType = UNSET
+    #: No key of `rooms`, since that would restrict a token.
+    presence_keep: tuple[str, ...] = ()
+    presence_visible_in: tuple[str, ...] = ()
+    presence_literal: Literals | UnsetType = UNSET
 
-    def grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:
-        """Return what the claims open, or None if both are missing.
+    @property
+    def _literals(self) -> Literals:
+        return _NO_LITERALS if self.presence_literal is UNSET else self.presence_literal
 
-        Args:
-            names: `Names.matching` for a login token, `Names.literal` for a permit.
-
-        Raises:
-            FrameRefused: A name is invalid.
-        """
-        if self.rooms is UNSET and self.users is UNSET:
+    def grants(self, names: _Reading) -> Grants | None:
+        """Return what the claims open, or None if they have no list for that."""
+        more = self._literals
+        has_more = more.join or more.watch or more.say or more.users
+        if self.rooms is UNSET and self.users is UNSET and not has_more:
             return None
         rooms = Rooms() if self.rooms is UNSET else self.rooms
         users = () if self.users is UNSET else self.users
         return Grants(
-            join=names(named_rooms(rooms.join, "rooms.join")),
-            watch=names(named_rooms(rooms.watch, "rooms.watch")),
-            say=names(named_rooms(rooms.say, "rooms.say")),
-            users=names(identifier(one, what=f"users[{i}]") for i, one in enumerate(users)),
+            join=_rooms(names, rooms.join, more.join, "rooms.join"),
+            watch=_rooms(names, rooms.watch, more.watch, "rooms.watch"),
+            say=_rooms(names, rooms.say, more.say, "rooms.say"),
+            users=names(_named_users(users)).including(_named_users(more.users)),
         )
 
+    def keeps(self, names: _Reading) -> Names | None:
+        """Return the rooms in which triggers count the user while she is invisible, if any."""
+        lists = (self.presence_keep, self._literals.keep)
+        return _rooms(names, *lists, "presence_keep") if any(lists) else None
 
-def permission_claims(
-    join: Iterable[str] | None,
-    watch: Iterable[str] | None,
-    say: Iterable[str] | None,
-    users: Iterable[str] | None,
-) -> dict[str, object]:
-    """Return the claims for a new token or permit. An empty list is a claim, and None is not.
-
-    Raises:
-        FrameRefused: A name is invalid.
-        TypeError: A list is given as one string.
-    """
-    if any(isinstance(names, str) for names in (join, watch, say, users)):
-        raise TypeError("join, watch, say and users are lists of names, and not strings")
-    rooms = Rooms(tuple(join or ()), tuple(watch or ()), tuple(say or ()))
-    claims = PermissionClaims(
-        rooms=UNSET if join is None and watch is None and say is None else rooms,
-        users=UNSET if users is None else tuple(users),
-    )
-    claims.grants(Names.literal)
-    plain: dict[str, object] = msgspec.to_builtins(claims, enc_hook=plain_value)
-    return plain
+    def visible_in(self, names: _Reading) -> Names | None:
+        """Return the rooms in which she is then an ordinary member, if any."""
+        lists = (self.presence_visible_in, self._literals.visible_in)
+        return _rooms(names, *lists, "presence_visible_in") if any(lists) else None
 
 
-def named_rooms(written: Iterable[str], claim: str) -> list[str]:
-    """Return the names of the rooms in a claim, without a prefix.
+def _rooms(names: _Reading, written: Sequence[str], literal: Sequence[str], claim: str) -> Names:
+    found = names(_named_rooms(written, claim))
+    return found.including(_named_rooms(literal, claim)) if literal else found
 
-    Raises:
-        FrameRefused: A name is invalid.
-        TypeError: The list is given as one string.
-    """
-    if isinstance(written, str):
-        raise TypeError(f"{claim.removeprefix('presence_')} is a list of names, and not a string")
+
+def _named_users(written: Iterable[str]) -> list[str]:
+    return [identifier(user, what=f"users[{index}]") for index, user in enumerate(written)]
+
+
+def _named_rooms(written: Iterable[str], claim: str) -> list[str]:
     return [
         room_topic(one, what=f"{claim}[{i}]").removeprefix(ROOM) for i, one in enumerate(written)
     ]

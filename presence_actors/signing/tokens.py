@@ -4,36 +4,37 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import jwt
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from presence_actors.core.entries import PROFILE_FIELD, Meta
-from presence_actors.core.grants import Scope, known_scopes
-from presence_actors.core.ids import room_name
+from presence_actors.core.grants import Names, Scope, known_scopes
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
-    KEEP_CLAIM,
     LIFETIME_RULE,
     NAMESPACE_RULE,
-    VISIBLE_CLAIM,
+    Literals,
+    PermissionClaims,
+    Rooms,
     is_namespace,
-    named_rooms,
-    permission_claims,
 )
 from presence_actors.signing.keys import signing_key
+from presence_actors.signing.names import Name, Prefix, names_in, require_plain
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import (
-    ROOM,
     FrameRefused,
     check_profile,
     identifier,
     plain_value,
+    user_id,
     with_whole_characters,
 )
 
@@ -43,6 +44,7 @@ __all__ = [
     "OPEN_SERVER_PREFIX",
     "PERMIT_CHARACTERS_MAX",
     "TOKEN_CHARACTERS_MAX",
+    "NameList",
     "checked_profile",
     "mint",
     "mint_permit",
@@ -57,6 +59,10 @@ TOKEN_CHARACTERS_MAX: Final = 8 * 1024
 PERMIT_CHARACTERS_MAX: Final = 60 * 1024
 #: For all that an open gateway cannot do.
 KEY_REMEDY: Final = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
+#: The lists that apply to an invisible user. No refusal would tell that one has lost its pattern.
+_WHILE_HIDDEN: Final = ("keep", "visible_in")
+
+NameList = Iterable[Name] | UnsetType | None
 
 
 def mint(  # noqa: PLR0913  # one for each claim
@@ -67,34 +73,35 @@ def mint(  # noqa: PLR0913  # one for each claim
     namespace: str = DEFAULT_NAMESPACE,
     issuer: str | None = None,
     scopes: Iterable[Scope] = (),
-    join: Iterable[str] | None = None,
-    watch: Iterable[str] | None = None,
-    say: Iterable[str] | None = None,
-    users: Iterable[str] | None = None,
+    join: NameList = UNSET,
+    watch: NameList = UNSET,
+    say: NameList = UNSET,
+    users: NameList = UNSET,
     token_id: str | None = None,
     ephemeral: bool = False,
     profile: Mapping[str, object] | None = None,
-    keep: Iterable[str] | None = None,
-    visible_in: Iterable[str] | None = None,
+    keep: NameList = UNSET,
+    visible_in: NameList = UNSET,
 ) -> str:
-    """Return a token for a user. Without a key, return one for an open gateway.
+    """Return a token for a user, as `Backend.token` does. Without a key, one for development mode.
 
-    Scopes make it an app server's token. An open gateway grants such a token every scope.
-    With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
-    they name. A `*` at the end of a name stands for anything. An `ephemeral` user, such as a guest,
-    leaves no record. The `profile` appears in the user's entries in rooms. In the rooms to `keep`,
-    triggers count her while she is invisible. In those of `visible_in`, she is then an ordinary
-    member.
+    Scopes make it an app server's token. In development mode, such a token has every scope.
 
     Raises:
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the token would never be valid.
     """
+    lists = _lists(join=join, watch=watch, say=say, users=users, keep=keep, visible_in=visible_in)
+    for what in _WHILE_HIDDEN:
+        for name in lists.get(what, ()):
+            require_plain(name, what)
+    named = _named(lists, has_patterns=True)
     with _as_usage_error():
-        user, kept = identifier(user, what="user"), _hiding_claims(keep, visible_in)
-        permissions = permission_claims(join, watch, say, users)
+        user = identifier(user, what="user") if scopes else user_id(user, what="user")
+        permissions = named.grants(Names.matching)
+        kept = [named.keeps(Names.matching), named.visible_in(Names.matching)]
     granted = known_scopes(scopes)
-    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, named, profile)
     if key is None:
         if namespace != DEFAULT_NAMESPACE:
             raise UsageError(
@@ -110,7 +117,7 @@ def mint(  # noqa: PLR0913  # one for each claim
             raise UsageError("a token for an open gateway cannot be ephemeral", remedy=KEY_REMEDY)
         if profile:
             raise UsageError("a token for an open gateway has no profile", remedy=KEY_REMEDY)
-        if kept:
+        if any(kept):
             raise UsageError(
                 "a token for an open gateway has no keep and no visible_in", remedy=KEY_REMEDY
             )
@@ -119,7 +126,7 @@ def mint(  # noqa: PLR0913  # one for each claim
         claims["ephemeral"] = True
     if granted:
         claims["scope"] = " ".join(granted)
-    return _signed({**claims, **kept, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)
+    return _signed({**claims, "aud": AUDIENCE}, key, TOKEN_CHARACTERS_MAX)
 
 
 def mint_permit(  # noqa: PLR0913  # one for each claim
@@ -129,57 +136,68 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     ttl_ms: int = 3_600_000,
     namespace: str = DEFAULT_NAMESPACE,
     issuer: str | None = None,
-    join: Iterable[str] | None = None,
-    watch: Iterable[str] | None = None,
-    say: Iterable[str] | None = None,
-    users: Iterable[str] | None = None,
+    join: NameList = UNSET,
+    watch: NameList = UNSET,
+    say: NameList = UNSET,
+    users: NameList = UNSET,
     token_id: str | None = None,
     profile: Mapping[str, object] | None = None,
-    keep: Iterable[str] | None = None,
-    visible_in: Iterable[str] | None = None,
+    keep: NameList = UNSET,
+    visible_in: NameList = UNSET,
 ) -> str:
-    """Return a permit that opens exactly these rooms and users to the sessions of `user`.
-
-    In the rooms to `join`, the keys of `profile` override those of the token's profile. In those of
-    them to `keep`, triggers count the user while she is invisible. In those of `visible_in`, she is
-    then an ordinary member.
-
-    Raises:
-        ConfigError: The key is unusable.
-        UsageError: A name is invalid, or the permit would never be valid.
-    """
+    """Return a permit for the sessions of a user, as `Backend.permit` does. Raises like `mint`."""
+    lists = _lists(join=join, watch=watch, say=say, users=users, keep=keep, visible_in=visible_in)
+    named = _named(lists, has_patterns=False)
     with _as_usage_error():
-        user, kept = identifier(user, what="user"), _hiding_claims(keep, visible_in)
-        join = join if isinstance(join, str | None) else [*join]
-        permissions = permission_claims(join, watch, say, users)
-        named = named_rooms(kept.get(KEEP_CLAIM, ()), KEEP_CLAIM)
-        if others := {*named} - {*named_rooms(join or (), "join")}:
-            room, shown = min(others), named_rooms(kept.get(VISIBLE_CLAIM, ()), VISIBLE_CLAIM)
-            verb = "shows her in" if room in shown else "keeps"
-            error = f"the permit {verb} {room!r}, but does not open it"
-            raise UsageError(error, remedy="name that room in join too")
-    if not permissions:
+        user, permissions = user_id(user, what="user"), named.grants(Names.literal)
+        kept, shown = named.keeps(Names.literal), named.visible_in(Names.literal)
+    for verb, rooms in (("shows her in", shown), ("keeps", kept)):
+        for room in rooms.exact if rooms else ():
+            if permissions is None or room not in permissions.join:
+                error = f"the permit {verb} {room!r}, but does not open it"
+                raise UsageError(error, remedy="name that room in join too")
+    if permissions is None:
         raise UsageError("the permit opens nothing", remedy="name a room or a user")
-    if profile and join is None:
+    if profile and "join" not in lists:
         raise UsageError("a permit's profile shows only in its rooms", remedy="name a room to join")
-    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions, profile)
-    return _signed({**claims, **kept, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, named, profile)
+    return _signed({**claims, "aud": PERMIT_AUDIENCE}, key, PERMIT_CHARACTERS_MAX)
 
 
-def _hiding_claims(
-    keep: Iterable[str] | None, visible_in: Iterable[str] | None
-) -> dict[str, list[str]]:
-    """Return both claims. Visible rooms are kept too, since 0.4.0 reads only that claim."""
-    kept, visible = (
-        named_rooms(keep or (), KEEP_CLAIM),
-        named_rooms(visible_in or (), VISIBLE_CLAIM),
-    )
-    claims = {KEEP_CLAIM: dict.fromkeys([*kept, *visible]), VISIBLE_CLAIM: visible}
+def _lists(**given: NameList) -> dict[str, list[Name]]:
+    """Return the lists that are given. None, as from a failed look-up, is an empty one."""
     return {
-        claim: [room_name(ROOM + name) for name in names]
-        for claim, names in claims.items()
-        if names
+        what: [] if names is None else names_in(names, what)
+        for what, names in given.items()
+        if names is not UNSET
     }
+
+
+def _named(lists: Mapping[str, list[Name]], *, has_patterns: bool) -> PermissionClaims:
+    """Return the claims for lists of names. An empty list is a claim too, and opens nothing.
+
+    Where gateways read patterns, a name that looks like one goes into a claim of its own.
+    """
+    written, literal = defaultdict[str, list[str]](list), defaultdict[str, list[str]](list)
+    for what, names in lists.items():
+        for name in names:
+            text = name if isinstance(name, str) else name.text
+            if not isinstance(name, Prefix):
+                (literal if has_patterns and text.endswith("*") else written)[what].append(text)
+            elif has_patterns:
+                written[what].append(f"{text}*")
+            else:
+                error = f"{what} has a Prefix, and a permit takes only names"
+                raise UsageError(error, remedy="list them, or put the Prefix into the token")
+    rooms = {what: tuple(written[what]) for what in Rooms.__struct_fields__ if what in lists}
+    more = {what: tuple(names) for what, names in literal.items()}
+    return PermissionClaims(
+        rooms=Rooms(**rooms) if rooms else UNSET,
+        users=tuple(written["users"]) if "users" in lists else UNSET,
+        presence_keep=tuple(written["keep"]),
+        presence_visible_in=tuple(written["visible_in"]),
+        presence_literal=Literals(**more) if more else UNSET,
+    )
 
 
 def checked_profile(profile: Mapping[str, object]) -> Meta:
@@ -209,14 +227,14 @@ def _new_claims(
     namespace: str,
     issuer: str | None,
     token_id: str | None,
-    permissions: dict[str, object],
+    named: PermissionClaims,
     profile: Mapping[str, object] | None,
 ) -> dict[str, object]:
     if not is_namespace(namespace):
         raise UsageError(f"namespace {namespace!r}: give {NAMESPACE_RULE}")
     if ttl_ms < 1_000:  # noqa: PLR2004  # claims are in whole seconds
         raise UsageError(f"ttl {ttl_ms} ms: give at least 1s")
-    if permissions and ttl_ms > PERMISSION_MS_MAX:
+    if (named.rooms is not UNSET or named.users is not UNSET) and ttl_ms > PERMISSION_MS_MAX:
         raise UsageError(f"ttl {ttl_ms} ms: {LIFETIME_RULE}")
     now = int(time.time())
     claims: dict[str, object] = {
@@ -224,7 +242,7 @@ def _new_claims(
         "iat": now,
         "exp": now + ttl_ms // 1_000,
         "ns": namespace,
-        **permissions,
+        **msgspec.to_builtins(named, enc_hook=plain_value),
     }
     if issuer is not None:
         claims["iss"] = issuer

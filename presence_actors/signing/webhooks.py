@@ -35,7 +35,7 @@ def webhook_keys(text: bytes) -> list[bytes]:
     """Parse a key file. Each notification is signed with all of its keys.
 
     A key is either ``whsec_`` followed by base64, or raw bytes. If the file starts with the first
-    form, more keys may follow, one per line.
+    form, more such keys may follow, one per line.
 
     Raises:
         ConfigError: A key is malformed or too short.
@@ -52,8 +52,19 @@ def webhook_keys(text: bytes) -> list[bytes]:
 
 def _keys_of(text: bytes) -> list[bytes]:
     # Without the prefix a line break is a part of the key.
-    lines = text.splitlines() if text.startswith(_PREFIX) else [text]
-    return [_key_of(line.strip()) for line in lines if line.strip()] or [_key_of(b"")]
+    if not text.startswith(_PREFIX):
+        return [_key_of(text)]
+    lines = [line.strip() for line in text.splitlines()]
+    for number, line in enumerate(lines, 1):
+        # Most likely `openssl` has wrapped a long key, whose parts no other verifier would take.
+        if line and not line.startswith(_PREFIX):
+            raise ConfigError(
+                "webhook_key",
+                f"line {number}",
+                "does not begin with whsec_; if it continues the line before, join the two; "
+                "see CHANGELOG.md#put-each-webhook-key-on-one-line",
+            )
+    return [_key_of(line) for line in lines if line]
 
 
 def _key_of(key: bytes) -> bytes:

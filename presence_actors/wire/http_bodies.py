@@ -50,10 +50,11 @@ from presence_actors.wire.validation import (
     json_error_reason,
     plain_text,
     room_topic,
+    user_id,
+    wall_of_seconds,
 )
 
 __all__ = [
-    "SECONDS_MAX",
     "TOKEN_ID_CHARACTERS_MAX",
     "ActivityBody",
     "BlocksBody",
@@ -79,7 +80,6 @@ __all__ = [
     "revocation_of",
     "session_named",
     "trigger_of",
-    "warning_about",
     "watcher_of",
     "without_mark",
 ]
@@ -89,12 +89,6 @@ LastSeenFor = Literal["everybody", "nobody"]
 
 _REF_CHARACTERS: Final = 16
 TOKEN_ID_CHARACTERS_MAX: Final = 256
-#: A number without a unit is in milliseconds. Below this it is refused as meant in seconds.
-_BARE_MS_MIN: Final = 1_000
-#: An earlier time (1973) in a revocation was meant as a duration, and refuses no token.
-_SECONDS_MIN: Final = 10**8
-#: A later time (the year 10889) does not fit a stamp, and is refused as meant in milliseconds.
-SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 #: The start of `msgspec`'s error for an unknown field.
 _UNKNOWN: Final = "Object contains unknown field"
 
@@ -123,7 +117,10 @@ class HeartbeatBody(_DeviceBody, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class IntentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The status that a user shows on all devices. An empty status clears the intent."""
+    """The status that a user shows on all devices. `online` and an empty one stand for none.
+
+    An empty status with a text, an emoji or an expiry leaves her `invisible`.
+    """
 
     status: str
     text: str = ""
@@ -294,7 +291,9 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
         FrameRefused: The body is invalid.
     """
     until = _end_of(body, wall)
-    intent = Intent(status=body.status, text=body.text, emoji=body.emoji, until=until)
+    # A body always has a status, so an empty one beside a text names none.
+    status = body.status or (None if body.text or body.emoji or until is not None else "")
+    intent = Intent(status=status, text=body.text, emoji=body.emoji, until=until)
     return cast("Intent", decode_client(encode_client(intent)))
 
 
@@ -317,7 +316,7 @@ def _end_of(body: IntentBody | ActivityBody, wall: WallMs) -> int | None:
         return body.until
     if body.until is not None:
         raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
-    return wall + _duration_ms(body.lasting)
+    return wall + duration_ms_of("for", body.lasting)
 
 
 def trigger_of(body: TriggerBody, name: str) -> WhenGone:
@@ -393,8 +392,10 @@ def revocation_of(body: RevocationBody) -> Revoke | RevokeToken:
     if body.user is UNSET and body.issued_before is UNSET:
         raise FrameRefused(ErrorCode.BAD_FRAME, "give user, issued_before, or jti with exp")
     return Revoke(
-        None if body.user is UNSET else UserId(identifier(body.user, what="user")),
-        None if body.issued_before is UNSET else _wall_ms("issued_before", body.issued_before),
+        None if body.user is UNSET else user_id(body.user, what="user"),
+        None
+        if body.issued_before is UNSET
+        else wall_of_seconds("issued_before", body.issued_before),
         None if body.room is UNSET else room_topic(body.room, what="room"),
         [] if body.users is UNSET else _watched_users(body.users),
     )
@@ -429,16 +430,7 @@ def _token_revocation_of(body: RevocationBody) -> RevokeToken:
             f"jti must have 1 to {TOKEN_ID_CHARACTERS_MAX} printable characters; "
             "revoke other tokens by user",
         )
-    return RevokeToken(token_id, _wall_ms("exp", body.exp))
-
-
-def _wall_ms(name: str, seconds: float) -> WallMs:
-    if not 0 < seconds <= SECONDS_MAX:
-        raise FrameRefused(
-            ErrorCode.BAD_FRAME,
-            f"{name} = {seconds:.15g}: give seconds since 1970 as in a token, and not milliseconds",
-        )
-    return WallMs(int(seconds * 1_000))
+    return RevokeToken(token_id, wall_of_seconds("exp", body.exp))
 
 
 def kick_text(text: str | None) -> str:
@@ -480,30 +472,3 @@ def duration_ms_of(name: str, text: str) -> int:
         return parse_duration(name, text[:40])
     except ConfigError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, str(error)) from error
-
-
-def warning_about(body: msgspec.Struct) -> str | UnsetType:
-    """Return what the answer to a valid body says about a time that may be meant in another unit.
-
-    Such a time is not refused, because programs rely on what it means.
-    """
-    for field, name in zip(body.__struct_fields__, body.__struct_encode_fields__, strict=True):
-        given = getattr(body, field)
-        if name in ("after", "for", "lease") and given is not None:
-            number = given.strip()
-            if number.replace(".", "").isdigit():
-                remedy = f"give {number}s for seconds, or {number}ms"
-                return f"{name} = {given!r} has no unit, and means milliseconds; {remedy}"
-        elif name in ("exp", "issued_before") and given is not UNSET and given < _SECONDS_MIN:
-            remedy = "give seconds since 1970 as in a token, and not a duration"
-            return f"{name} = {given:.15g} is decades ago, so no token is revoked; {remedy}"
-    return UNSET
-
-
-def _duration_ms(text: str) -> int:
-    span_ms = duration_ms_of("for", text)
-    if text.strip().isdigit() and 0 < span_ms < _BARE_MS_MIN:
-        raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"for = {text!r}: is in milliseconds; for seconds give {text}s"
-        )
-    return span_ms

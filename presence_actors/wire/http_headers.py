@@ -5,7 +5,7 @@ from typing import Final
 
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.wire.validation import FrameRefused
+from presence_actors.wire.validation import FrameRefused, wall_of_seconds
 
 __all__ = [
     "COST_HEADER",
@@ -43,7 +43,7 @@ def time_in(headers: Mapping[str, str], name: str) -> WallMs | None:
     text = headers.get(name)
     if text is None:
         return None
-    unit, unit_ms = ("seconds", 1_000) if name == ISSUED_BEFORE_HEADER else ("milliseconds", 1)
+    unit = "seconds" if name == ISSUED_BEFORE_HEADER else "milliseconds"
     if not (text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX):
         raise FrameRefused(ErrorCode.BAD_FRAME, f"{name}: give whole {unit} since 1970")
-    return WallMs(int(text) * unit_ms)
+    return wall_of_seconds(name, int(text)) if unit == "seconds" else WallMs(int(text))

@@ -30,4 +30,5 @@ def message_frame(said: Said) -> MessageFrame | None:
         payload=payload,
         user=user,
         ref=None if user is None else said.ref,
+        from_backend=said.from_backend,
     )

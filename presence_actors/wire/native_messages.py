@@ -96,7 +96,7 @@ _CLIENT_TYPES: Final[dict[str, type[ClientMessage]]] = {
     str(kind.__struct_config__.tag): kind for kind in get_args(ClientMessage)
 }
 _ENTRY_STATUSES: Final = tuple(status.word for status in EntryStatus)
-#: Both "" and "online" clear the intent.
+#: Both "" and "online" stand for no status.
 _INTENT_STATUSES: Final = ("", "online", *(status.value for status in IntentStatus if status.value))
 
 _SERVER_TYPES: Final = frozenset(kind.__struct_config__.tag for kind in get_args(ServerMessage))
@@ -364,10 +364,9 @@ def _checked_set(message: Set) -> Set:
 
 
 def _checked_intent(intent: Intent) -> Intent:
-    _check_one_of(intent.status, _INTENT_STATUSES, "status")
+    _check_one_of(intent.status or "", _INTENT_STATUSES, "status")
     _check_until(intent.until)
-    status = "" if intent.status == "online" else intent.status
-    return _checked_texts(msgspec.structs.replace(intent, status=status))
+    return _checked_texts(intent)
 
 
 def _checked_texts(message: _Worded) -> _Worded:

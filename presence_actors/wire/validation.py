@@ -18,6 +18,8 @@ from typing import Final
 import msgspec
 
 from presence_actors.core.entries import PROFILE_FIELD, Activities, Meta
+from presence_actors.core.ids import SERVICE_USERS, UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     ACTIVITIES_PER_SESSION_MAX,
     ACTIVITY_BYTES_MAX,
@@ -33,6 +35,8 @@ from presence_actors.errors import PresenceError
 __all__ = [
     "LONE_SURROGATE",
     "ROOM",
+    "SECONDS_MAX",
+    "SECONDS_MIN",
     "USER",
     "FrameRefused",
     "activity_name",
@@ -49,6 +53,8 @@ __all__ = [
     "plain_value",
     "room_topic",
     "split_watched",
+    "user_id",
+    "wall_of_seconds",
     "with_whole_characters",
 ]
 
@@ -57,6 +63,10 @@ __all__ = [
 LONE_SURROGATE: Final = (
     r"a string has half of a surrogate pair, such as \ud83d; write both halves, or the character"
 )
+#: An earlier time (1973) in a revocation was meant as a duration, and would refuse no token.
+SECONDS_MIN: Final = 10**8
+#: A later time (the year 10889) does not fit a stamp, and was meant in milliseconds.
+SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 
 
 class FrameRefused(PresenceError):
@@ -135,6 +145,33 @@ def identifier(text: str, *, what: str, characters_max: int = ID_CHARACTERS_MAX)
         # Fast path: ASCII needs no normalisation, and `isprintable` is exact for it.
         return text
     return plain_text(text, what=what, characters_max=characters_max)
+
+
+def user_id(text: str, *, what: str) -> UserId:
+    """Validate the id of somebody who logs in, or whom a command is about.
+
+    Raises:
+        FrameRefused: The id is invalid, or is one of `SERVICE_USERS`.
+    """
+    if text in SERVICE_USERS:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"{what} is {text}, which the service keeps for itself; give the user another id; "
+            "see CHANGELOG.md#rename-a-user-who-has-an-id-of-the-service",
+        )
+    return UserId(identifier(text, what=what))
+
+
+def wall_of_seconds(name: str, seconds: float) -> WallMs:
+    """Return a time that is given as in a token. Raise `FrameRefused` if it cannot be one."""
+    if not SECONDS_MIN <= seconds <= SECONDS_MAX:
+        mistake = "milliseconds" if seconds > SECONDS_MAX else "a duration"
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"{name} = {seconds:.15g}: give seconds since 1970 as in a token, such as 1764000000, "
+            f"and not {mistake}; see CHANGELOG.md#give-each-duration-a-unit",
+        )
+    return WallMs(int(seconds * 1_000))
 
 
 def plain_text(text: str, *, what: str, characters_max: int) -> str:

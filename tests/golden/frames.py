@@ -239,6 +239,7 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
         topic="room:lobby", updates=[replace(BOB, profile={"name": "Bob", "role": "mod"})]
     ),
     "message-unnamed": MessageFrame(topic="room:lobby", event="deployed", payload="v2"),
+    "message-backend": MessageFrame(topic="room:lobby", event="closing", from_backend=True),
     "pong": Pong(t=1_764_000_060_000, server_ms=WallMs(1_764_000_060_007)),
     "pong-prompt": Pong(t=None, server_ms=WallMs(1_764_000_060_007), prompt=True),
     "goaway": Goaway(

@@ -56,7 +56,7 @@ class App:
     async def _handle(self, request):
         kit = AsyncBackend(self.server.urls, webhook_key=self.hook_key)
         try:
-            event = kit.read_webhook(request.headers, await request.read())
+            event = kit.read_any_webhook(request.headers, await request.read())
         except WebhookRefused as error:
             raise web.HTTPUnauthorized(text=str(error)) from error
         if event.user in self.failing:

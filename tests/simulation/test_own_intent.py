@@ -31,6 +31,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 LUNCH = Amend(text="lunch")
+TEXT = Intent(text="lunch")
 HIDE = Intent(status="invisible")
 
 
@@ -85,9 +86,42 @@ def test_an_update_waits_for_an_unknown_intent_and_watchers_get_no_frame() -> No
     assert not [frame for frame in frames if "lunch" in frame or "online" in frame]
 
 
+def test_a_text_alone_keeps_invisible_even_when_it_expires_and_replaces_any_other_status() -> None:
+    world = small_world()
+    laptop, bob = device(world, 0), watch(world, [1], users=["alice"])
+    asks(world, laptop, HIDE)
+    frames = frames_to(world, bob)
+    asks(world, laptop, Intent(text="lunch", until=world.now.wall + 2_000))
+    assert laptop.machine.intent == OwnIntent(status="invisible", text="lunch")
+    asks(world, laptop, Amend(emoji="x"))
+    world.run(2_000)
+    assert laptop.machine.intent == OwnIntent(status="invisible")
+    assert not [frame for frame in frames if "lunch" in frame or "online" in frame]
+    asks(world, laptop, Intent(status="dnd", emoji="x"))
+    asks(world, laptop, Intent(text="lunch", until=(until := world.now.wall + 2_000)))
+    assert laptop.machine.intent == OwnIntent(text="lunch", until=until)
+
+
+@pytest.mark.parametrize("then", [None, Intent(status="dnd")], ids=["alone", "overtaken"])
+def test_a_text_alone_waits_at_a_gateway_that_has_not_loaded_the_intent(then) -> None:
+    world = small_world()
+    asks(world, arrive(world, "alice", [0]), HIDE)
+    world.cut([G[1]], W[:2])
+    laptop = device(world, 1)
+    world.run(KNOBS.snapshot_wait_ms + 200)
+    requests = [laptop.ask(one) for one in (Intent(text="tea"), TEXT, then) if one]
+    world.run(100)
+    world.heal()
+    world.run(2_000)
+    assert [type(laptop.answers[request]) for request in requests] == [Ok] * len(requests)
+    hidden = OwnIntent(status="invisible", text="lunch")
+    assert laptop.machine.intent == (OwnIntent(status="dnd") if then else hidden)
+
+
+@pytest.mark.parametrize("update", [LUNCH, TEXT], ids=["update", "text"])
 @pytest.mark.parametrize("before", [None, Intent(status="dnd")], ids=["first", "later"])
 @pytest.mark.parametrize("unaware", ["device", "gateway", "replica", "cluster"])
-def test_an_update_that_is_unaware_of_invisible_does_not_end_it(unaware, before) -> None:
+def test_an_update_that_is_unaware_of_invisible_does_not_end_it(unaware, before, update) -> None:
     world = small_world()
     place(world, {0: 0, 1: 1})
     phone, laptop, bob = arrive(world, "alice", [0]), device(world, 1), watch(world, [1])
@@ -103,7 +137,7 @@ def test_an_update_that_is_unaware_of_invisible_does_not_end_it(unaware, before)
     # Beyond twice the drift, `invisible` no longer wins as a concurrent intent.
     asks(world, phone, HIDE, within_ms=100 + 2 * KNOBS.drift_ms_max * (unaware == "cluster"))
     assert laptop.machine.intent.status != "invisible"
-    request = laptop.ask(LUNCH)
+    request = laptop.ask(update)
     world.run(100)
     world.network.repair(line)
     for resume in (*line.held, phone.plug_in, laptop.plug_in):

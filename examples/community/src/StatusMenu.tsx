@@ -35,7 +35,7 @@ export function StatusMenu({ me }: Community) {
             </button>
           ))}
         </div>
-        {/* Unlike `setIntent`, this keeps an invisible user invisible. */}
+        {/* Unlike `setIntent`, this keeps the status. */}
         <Field label="Status text" value={intent.text} save={(text) => client.updateIntent({ text })} />
         <Field label="Name" value={me.name} save={(name) => name && call("PUT", "name", { name })} />
         <label className="row">

@@ -20,12 +20,15 @@ from presence_actors.cli.act.gateways import (
     find_gateways,
     get_topic,
     mint_token,
+    no_gateway,
     token_factory,
 )
 from presence_actors.cli.output import console, print_json
-from presence_actors.cli.quantities import parse_end, parse_or_warn
+from presence_actors.cli.quantities import parse_end
+from presence_actors.config import parse_duration
 from presence_actors.core.grants import Scope
-from presence_actors.errors import PresenceError, UsageError
+from presence_actors.core.ids import BACKEND_USER
+from presence_actors.errors import PresenceError, Unavailable, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.client import Event
@@ -48,7 +51,7 @@ def watch(  # noqa: PLR0913  # each is an option
     *,
     url: Url = None,
     token: Token = None,
-    me: Annotated[str, typer.Option("--as", help="User whose blocks apply.")] = "viewer",
+    me: Annotated[str | None, typer.Option("--as", help="User whose blocks apply.")] = None,
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
@@ -60,7 +63,7 @@ def watch(  # noqa: PLR0913  # each is an option
     """Show the status of users, then every change. Watching makes nobody online."""
     seconds = _seconds(duration)
     gateways = find_gateways(url, key_file, zone)
-    bearer = token or token_factory(me, gateways.key, namespace, [Scope.READ])
+    bearer = token or token_factory(me or BACKEND_USER, gateways.key, namespace, [Scope.READ])
 
     async def run() -> None:
         from presence_actors.cli.act.rendering import event_fields, statuses_table
@@ -95,20 +98,27 @@ def set_intent(  # noqa: PLR0913  # each is an option
     zone: LocalZone = None,
     namespace: Namespace = "default",
 ) -> None:
-    """Replace a user's status on all devices, even invisible. Connects briefly as that user."""
+    """Replace a user's status on all devices, even invisible."""
+    from msgspec import UNSET
+
+    from presence_actors.cli.act.watching import backend_with
+
     statuses = ("online", "away", "dnd", "invisible")
     if status not in statuses:
         raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(statuses)}")
-    end = None if until is None else parse_end("--until", until, int(time.time() * 1000))
+    end = UNSET if until is None else parse_end("--until", until, int(time.time() * 1000))
     gateways = find_gateways(url, key_file, zone)
     bearer = token or mint_token(user, gateways.key, namespace)
 
     async def run() -> None:
-        async with connected(gateways.urls, bearer) as client:
-            intent = "" if status == "online" else status
-            await client.set_intent(intent, text=text, emoji=emoji, until=end)
+        try:
+            backend = backend_with(gateways.urls, bearer)
+            await backend.set_intent(user, status, text=text, emoji=emoji, until=end)
+        except Unavailable as error:
+            raise no_gateway(gateways.urls, error.what) from error
         ending = "" if until is None else f" {'until' if ':' in until else 'for'} {until}"
-        _out.print(f"{user} shows {status}{ending}" if intent else f"{user} has no manual status")
+        shown = "has no manual status" if status == "online" else f"shows {status}{ending}"
+        _out.print(f"{user} {shown}")
 
     _run(run())
 
@@ -168,7 +178,9 @@ def who(
 
     gateways = find_gateways(url, key_file, zone)
     gateway, key = gateways.urls[0], gateways.key
-    bearer = token or (None if key is None else mint_token("viewer", key, namespace))
+    bearer = token or (
+        None if key is None else mint_token(BACKEND_USER, key, namespace, [Scope.READ])
+    )
 
     pages: list[TopicAnswer] = []
     while not pages or pages[-1].next is not None:
@@ -220,7 +232,7 @@ async def _print_events(
 
 
 def _seconds(duration: str | None) -> float | None:
-    return None if duration is None else parse_or_warn("--for", duration) / 1000
+    return None if duration is None else parse_duration("--for", duration) / 1000
 
 
 def _run(work: Coroutine[None, None, None]) -> None:

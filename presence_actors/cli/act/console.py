@@ -18,7 +18,8 @@ from presence_actors.cli.act.gateways import (
 from presence_actors.cli.cluster_access import cluster_secret_keys, state_folder_of
 from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.cli.output import console as printer
-from presence_actors.cli.quantities import parse_or_warn
+from presence_actors.config import parse_duration
+from presence_actors.core.ids import CONSOLE_USER
 from presence_actors.errors import UsageError
 from presence_actors.runtime.gateway_urls import base_url
 
@@ -52,7 +53,7 @@ def console(
     from presence_actors.signing.claims import NAMESPACE_RULE, is_namespace
     from presence_actors.signing.tokens import mint
 
-    ttl_ms = parse_or_warn("--ttl", ttl)
+    ttl_ms = parse_duration("--ttl", ttl)
     if not 0 < ttl_ms <= _TTL_MS_MAX:
         raise UsageError(f"--ttl {ttl}", remedy="give a time of up to 24h, such as 30m")
     if not is_namespace(namespace):
@@ -68,7 +69,7 @@ def console(
         shown = f"the namespace {namespace} and the zone's machines"
     elif gateways.key is not None:
         key, scopes = gateways.key, CONSOLE_SCOPES
-        token = mint("(console)", key=key, ttl_ms=ttl_ms, namespace=namespace, scopes=scopes)
+        token = mint(CONSOLE_USER, key=key, ttl_ms=ttl_ms, namespace=namespace, scopes=scopes)
         shown = f"the namespace {namespace}; for machines and wrong origins, give --secret-file"
     else:
         raise UsageError(

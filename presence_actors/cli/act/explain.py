@@ -18,6 +18,7 @@ from presence_actors.cli.act.gateways import (
 from presence_actors.cli.output import console, print_json
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Scope
+from presence_actors.core.ids import BACKEND_USER
 from presence_actors.errors import PresenceError, UsageError
 
 
@@ -53,7 +54,7 @@ def explain(
         query["watcher"] = _name(watcher, "--as")
     gateways = find_gateways(url, key_file, zone)
     bearer = token or mint(
-        "operator", key=gateways.key, namespace=namespace, scopes=[Scope.EXPLAIN]
+        BACKEND_USER, key=gateways.key, namespace=namespace, scopes=[Scope.EXPLAIN]
     )
     try:
         body = get_from_any(gateways.urls, "/v1/explain", query, bearer)

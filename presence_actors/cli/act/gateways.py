@@ -159,9 +159,12 @@ def _query_urls(zone: str) -> list[str]:
 
 def mint_token(user: str, key: bytes | None, namespace: str, scopes: Sequence[Scope] = ()) -> str:
     """Return a token for a user that opens all rooms and users, also at a closed gateway."""
+    from msgspec import UNSET
+
+    from presence_actors.signing.names import Prefix
     from presence_actors.signing.tokens import mint
 
-    everything = None if key is None else ["*"]
+    everything = UNSET if key is None else [Prefix("")]
     return mint(
         user, key=key, namespace=namespace, join=everything, users=everything, scopes=scopes
     )

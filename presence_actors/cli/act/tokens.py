@@ -1,15 +1,18 @@
 """`presence token | permit`: commands that sign as an app server does."""
 
+from functools import partial
 from typing import Annotated
 
 import typer
+from msgspec import UNSET, UnsetType
 
 from presence_actors.cli.act.fields import parse_fields
 from presence_actors.cli.act.gateways import KEY_VARIABLE, KeyFile, LocalZone, Namespace, find_key
 from presence_actors.cli.output import console
-from presence_actors.cli.quantities import parse_or_warn
+from presence_actors.config import parse_duration
 from presence_actors.core.grants import Scope
 from presence_actors.errors import UsageError
+from presence_actors.signing.names import NAMES_STEP, Exact, Name, Prefix
 
 _SCOPES = {scope.value.removeprefix("presence:"): scope for scope in Scope}
 
@@ -60,15 +63,26 @@ def token(  # noqa: PLR0913  # each is an option
     profile: Profile = None,
     keep: Keep = None,
     visible_in: VisibleIn = None,
+    patterns: Annotated[
+        bool | None,
+        typer.Option(
+            "--patterns/--literal", help="Whether a * at the end of a name stands for anything."
+        ),
+    ] = None,
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
-    With rooms or users, the token opens only those. A * at the end of a name stands for anything.
+    With rooms or users, the token opens only those. Names are literal, unless you give --patterns.
     """
     from presence_actors.signing.tokens import mint
 
-    ttl_ms = parse_or_warn("--ttl", ttl)
+    ttl_ms = parse_duration("--ttl", ttl)
     scopes = [_scope(name) for name in scope or []]
+    for name in [*(keep or ()), *(visible_in or ())] if patterns is None else ():
+        if name.endswith("*"):
+            remedy = f"say what is meant with --patterns or --literal; {NAMES_STEP}"
+            raise UsageError(f"the room {name!r} ends in *", remedy=remedy)
+    named = partial(_names, as_patterns=bool(patterns))
     key = find_key(key_file, zone)
     bearer = mint(
         user,
@@ -76,15 +90,15 @@ def token(  # noqa: PLR0913  # each is an option
         ttl_ms=ttl_ms,
         namespace=namespace,
         scopes=scopes,
-        join=join,
-        watch=watch,
-        say=say,
-        users=watch_user,
+        join=named(join),
+        watch=named(watch),
+        say=named(say),
+        users=named(watch_user),
         token_id=token_id,
         ephemeral=ephemeral,
         profile=parse_fields("--profile", profile),
-        keep=keep,
-        visible_in=visible_in,
+        keep=named(keep),
+        visible_in=named(visible_in),
     )
     if key is None:
         console(stderr=True).print(
@@ -113,25 +127,32 @@ def permit(  # noqa: PLR0913  # each is an option
     """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
     from presence_actors.signing.tokens import mint_permit
 
-    ttl_ms = parse_or_warn("--ttl", ttl)
+    ttl_ms = parse_duration("--ttl", ttl)
     key = find_key(key_file, zone)
     if key is None:
         raise UsageError("a permit needs a key", remedy=f"give --key-file, or set ${KEY_VARIABLE}")
+    named = partial(_names, as_patterns=False)
     signed = mint_permit(
         user,
         key=key,
         ttl_ms=ttl_ms,
         namespace=namespace,
-        join=join,
-        watch=watch,
-        say=say,
-        users=watch_user,
+        join=named(join),
+        watch=named(watch),
+        say=named(say),
+        users=named(watch_user),
         token_id=token_id,
         profile=parse_fields("--profile", profile),
-        keep=keep,
-        visible_in=visible_in,
+        keep=named(keep),
+        visible_in=named(visible_in),
     )
     print(signed, flush=True)  # noqa: T201  # for `$(...)`
+
+
+def _names(given: list[str] | None, *, as_patterns: bool) -> list[Name] | UnsetType:
+    if not given:
+        return UNSET
+    return [Prefix(n[:-1]) if as_patterns and n.endswith("*") else Exact(n) for n in given]
 
 
 def _scope(name: str) -> Scope:

@@ -1,4 +1,4 @@
-"""Follows the statuses of users for `presence watch`, without making the token's user online."""
+"""Reaches the gateways for `presence watch` and `set`, without making the token's user online."""
 
 from __future__ import annotations
 
@@ -16,10 +16,17 @@ from presence_actors.core.grants import Scope
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.wire.validation import FrameRefused, identifier
 
-__all__ = ["watching"]
+__all__ = ["backend_with", "watching"]
 
 #: The statuses at the start, and the later events.
 _Watch = tuple[list[Status], AsyncIterator[Event]]
+
+
+def backend_with(urls: list[str], bearer: str | Callable[[], str]) -> AsyncBackend:
+    """Return the kit, with this token in place of its own."""
+    gateways = Gateways(Access(base_urls(urls), None, ()), "", CONNECT_S, AsyncTransport())
+    gateways.token = bearer if callable(bearer) else lambda: bearer
+    return AsyncBackend._over(gateways)  # noqa: SLF001  # of this package
 
 
 @contextlib.asynccontextmanager
@@ -59,10 +66,7 @@ async def _stream(
         first: dict[str, Status | None] = {identifier(user, what="user"): None for user in users}
     except FrameRefused as refused:
         raise UsageError(refused.message) from refused
-    token = bearer if callable(bearer) else lambda: bearer
-    gateways = Gateways(Access(base_urls(urls), None, ()), "", CONNECT_S, AsyncTransport())
-    gateways.token = token
-    events = AsyncBackend._over(gateways).changes(users=users)  # noqa: SLF001  # of this package
+    events = backend_with(urls, bearer).changes(users=users)
     await stack.enter_async_context(contextlib.aclosing(events))
     while None in first.values():
         if isinstance(event := await anext(events), Status):

@@ -7,7 +7,7 @@ import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, server_of, state_folder_of
 from presence_actors.cli.output import AsJson, clean, console, print_json
-from presence_actors.cli.quantities import parse_or_warn
+from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, Unavailable
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ def _state_checks(folder: Path) -> list["Check"]:
 
 
 def _seconds(timeout: str) -> float:
-    timeout_ms = parse_or_warn("--timeout", timeout)
+    timeout_ms = parse_duration("--timeout", timeout)
     if not 0 < timeout_ms <= _TIMEOUT_MS_MAX:
         raise ConfigError("--timeout", timeout, "must be between 1ms and 1m")
     return timeout_ms / 1_000

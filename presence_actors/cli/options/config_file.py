@@ -12,7 +12,7 @@ import typer
 from presence_actors.cli.options.table import BY_NAME, OFF, OPTIONS
 from presence_actors.cli.options.toml_file import Entry, KeyPath, plain_name, read_entries
 from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located
-from presence_actors.cli.quantities import span_text, unit_warning
+from presence_actors.cli.quantities import span_text
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
@@ -61,8 +61,7 @@ def read_config_file(path: Path) -> Values:
         spellings[key] = spelling if line is None else f"{spelling} of line {line}"
         # An empty text, as from a template, leaves the default.
         if value != "":
-            warning = unit_warning(key_path[-1], str(given)) if key.startswith(KNOB) else ""
-            values[key] = Value(value, where, warning and f"{where}: {warning}")
+            values[key] = Value(value, where)
     if "nodes" in values and values.keys() & {"workers", "gateways"}:
         raise UsageError(
             f"{values['nodes'].where}: nodes cannot be combined with workers or gateways",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from presence_actors.cli.options.table import ADDRESS, BY_NAME, OPTIONS, Option
-from presence_actors.cli.quantities import parse_choice, unit_warning
+from presence_actors.cli.quantities import parse_choice
 from presence_actors.config import (
     AbuseLimits,
     ClusterConfig,
@@ -51,8 +51,6 @@ class Value(NamedTuple):
     value: Any
     #: The file and line that gave it, for errors; empty for any other source.
     where: str = ""
-    #: Why the value may not be what its author meant.
-    warning: str = ""
 
 
 Values = dict[str, Value]
@@ -72,7 +70,7 @@ def knob_values(
         if not equals:
             raise ConfigError("--knob", text, f"must be {form}")
         field, span_ms = parse_knob(name, duration)
-        values[KNOB + field] = Value(span_ms, warning=unit_warning(name, duration))
+        values[KNOB + field] = Value(span_ms)
     return values
 
 
@@ -92,10 +90,10 @@ def environment_values(environment: Mapping[str, str], *, overridden: Values) ->
         values["times"] = Value(parse_choice(Times, _TIMES_VARIABLE, times))
     for variable, text in sorted(environment.items()):
         if variable.startswith(_KNOB_PREFIX):
-            key = KNOB + parse_knob(variable, "1", prefix=_KNOB_PREFIX)[0]
+            key = KNOB + parse_knob(variable, "1s", prefix=_KNOB_PREFIX)[0]
             if key not in overridden:
                 _, span_ms = parse_knob(variable, text, prefix=_KNOB_PREFIX)
-                values[key] = Value(span_ms, warning=unit_warning(variable, text))
+                values[key] = Value(span_ms)
     return values
 
 

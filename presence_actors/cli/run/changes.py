@@ -9,8 +9,9 @@ from presence_actors.cli.cluster_access import Address, Zone, attach
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, Value, differences
 from presence_actors.cli.output import report_unreached, say, stages, warn
-from presence_actors.cli.quantities import parse_or_warn, parse_span
+from presence_actors.cli.quantities import parse_span
 from presence_actors.cli.run.configuration import print_warnings
+from presence_actors.config import parse_duration
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ def drain_gateway(
     from presence_actors.actors import drain
     from presence_actors.actors.local.state_folder import command_for
 
-    spread_ms = parse_or_warn("--over", over)
+    spread_ms = parse_duration("--over", over)
     cluster = attach(zone, address)
     if undo:
         say(f"{drain.end_drain(cluster, gateway)} accepts clients again")

@@ -89,9 +89,8 @@ def print_warnings(given: GivenOptions, settings: "Settings") -> None:
 
     verifier = TokenVerifier.of(settings.config, *settings.token_keys)
     verifier.check_files()
-    about_values = [value.warning for value in given.values.values() if value.warning]
-    config = settings.config
+    config, about_records = settings.config, list[str]()
     if given.address is None:
-        about_values += unread_records_warnings(config, state_folder_of(config.zone))
-    for warning in (*about_values, *asyncio.run(verifier.probe())):
+        about_records += unread_records_warnings(config, state_folder_of(config.zone))
+    for warning in (*about_records, *asyncio.run(verifier.probe())):
         warn(f"warning: {warning}")

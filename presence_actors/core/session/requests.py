@@ -157,7 +157,7 @@ class Requests:
         """Return the intent for a hello: the latest if it hides, else the last accepted one."""
         chosen = self._intent
         for flight in self._flights.values():
-            if isinstance(flight.message, Intent):
+            if isinstance(flight.message, Intent) and not flight.message.keeps_hiding:
                 hides = flight.message.status == IntentStatus.INVISIBLE
                 chosen = (flight.message, flight.at) if hides else self._intent
         if chosen is None:
@@ -443,11 +443,8 @@ class Requests:
         message = flight.message
         if isinstance(message, Set) and isinstance(answer, Ok):
             self._status = message.status or self._status
-        if isinstance(message, Intent) and isinstance(answer, Ok):
-            self._intent = (message, flight.at)
-        if isinstance(message, Amend) and isinstance(answer, Ok) and self._intent is not None:
-            intent, at = self._intent
-            self._intent = (msgspec.structs.replace(intent, **message.changes), at)
+        if isinstance(message, Intent | Amend) and isinstance(answer, Ok):
+            self._remember_intent(message, flight.at)
         match message:
             case Set(topic=str(topic)) | Patch(topic=topic) if topic in self._rooms:
                 return self._settle_room(topic, flight, answer)
@@ -461,6 +458,15 @@ class Requests:
             case _:
                 pass
         return []
+
+    def _remember_intent(self, accepted: Intent | Amend, at: Instant) -> None:
+        """Record what the next hello restates. A text does not displace `invisible`."""
+        before, chosen_at = self._intent or (None, at)
+        hides = before is not None and before.status == IntentStatus.INVISIBLE
+        if isinstance(accepted, Intent) and not (hides and accepted.keeps_hiding):
+            self._intent = (accepted, at)
+        elif before is not None:
+            self._intent = (msgspec.structs.replace(before, **accepted.changes), chosen_at)
 
     def _settle_room(self, topic: str, flight: _InFlight, answer: Ok | Err) -> list[Presence]:
         room = self._rooms[topic]
@@ -529,7 +535,7 @@ class Requests:
             self._enqueue(_InFlight(message, requests))
 
     def _restate_intent(self, before: dict[int, _InFlight], now: WallMs, at: Instant) -> None:
-        """Resend the last intent in place of all before it, and the amendments after it."""
+        """Resend the last status in place of all intents before it, and the texts after it."""
         kept: list[_InFlight] = []
         for flight in before.values():
             message, age_ms = flight.message, at - flight.at
@@ -537,8 +543,9 @@ class Requests:
                 # An intent from before the first welcome has no server time yet.
                 made = message.made or now - age_ms
                 message = msgspec.structs.replace(message, age_ms=age_ms, made=made)
-                requests = [request for one in (*kept, flight) for request in one.requests]
-                kept = [_InFlight(message, requests, at=flight.at)]
+                replaced, kept = ([], kept) if message.keeps_hiding else (kept, [])
+                requests = [request for one in (*replaced, flight) for request in one.requests]
+                kept.append(_InFlight(message, requests, at=flight.at))
             elif isinstance(message, Amend):
                 flight.message = msgspec.structs.replace(message, age_ms=age_ms)
                 kept.append(flight)

@@ -198,7 +198,8 @@ def is_progress(row: Row) -> bool:
 def _other_user_in(kind: str) -> str | None:
     """Return the user that the kind of a rule names, if any."""
     if kind.startswith(REVOKED_WATCH):
-        return kind.removeprefix(REVOKED_WATCH)
+        # A pattern names nobody. Otherwise forgetting a user called `*` would erase it.
+        return None if kind.endswith("*") else kind.removeprefix(REVOKED_WATCH)
     return kind.partition("/")[2] if kind.startswith((HIDES, HIDDEN_FROM)) else None
 
 

@@ -73,6 +73,8 @@ def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
     for row in durable:
         if row.key[2] == INTENT_KEY and row.live:
             intent = decode_intent(row.value)
+            if intent.text_until is not None and intent.text_until <= wall:
+                intent = msgspec.structs.replace(intent, text="", emoji="", text_until=None)
             return _NO_INTENT if intent.until is not None and intent.until <= wall else intent
     return _NO_INTENT
 
@@ -80,7 +82,7 @@ def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
 def next_expiry(durable: Collection[Row], wall: WallMs, instead: Goodbye | None) -> WallMs | None:
     """Return when an intent, a text or an activity next expires, in a user's records or a block."""
     intent = intent_of(durable, wall)
-    ends = [intent.until, *[one.until for one in activities_in(durable, wall)]]
+    ends = [intent.until, intent.text_until, *[one.until for one in activities_in(durable, wall)]]
     for goodbye in (intent.instead, instead):
         if goodbye is not None:
             ends += [goodbye.until, *(one.until for one in goodbye.activities)]

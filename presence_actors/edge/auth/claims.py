@@ -19,16 +19,13 @@ from presence_actors.errors import PresenceError
 from presence_actors.signing.claims import (
     AUDIENCE,
     DEFAULT_NAMESPACE,
-    KEEP_CLAIM,
     LIFETIME_RULE,
     NAMESPACE_RULE,
-    VISIBLE_CLAIM,
     PermissionClaims,
     is_namespace,
-    named_rooms,
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
-from presence_actors.wire.validation import FrameRefused, check_profile, identifier
+from presence_actors.wire.validation import FrameRefused, check_profile, identifier, user_id
 
 __all__ = ["AUDIENCE", "DEFAULT_NAMESPACE", "Claims", "TokenRefused", "naming_the_claim"]
 
@@ -70,8 +67,6 @@ class Claims(PermissionClaims, frozen=True):
     ephemeral: bool = False
     #: Not `profile`, which OpenID's tokens have for another purpose and must stay private.
     presence_profile: Meta | None = None
-    presence_keep: tuple[str, ...] = ()
-    presence_visible_in: tuple[str, ...] = ()
 
     def check(
         self,
@@ -121,7 +116,7 @@ class Claims(PermissionClaims, frozen=True):
             grants = Grants()
         return Identity(
             Namespace(self.ns),
-            UserId(identifier(self.sub, what="sub")),
+            UserId((identifier if scopes else user_id)(self.sub, what="sub")),
             _wall(self.exp),
             scopes,
             grants,
@@ -129,8 +124,8 @@ class Claims(PermissionClaims, frozen=True):
             self._token_id(),
             self.ephemeral,
             self.presence_profile,
-            _rooms(self.presence_keep, KEEP_CLAIM, Names.matching),
-            _rooms(self.presence_visible_in, VISIBLE_CLAIM, Names.matching),
+            self.keeps(Names.matching),
+            self.visible_in(Names.matching),
         )
 
     def permit(self) -> Permit:
@@ -146,8 +141,8 @@ class Claims(PermissionClaims, frozen=True):
             grants=grants,
             token_id=self._token_id(),
             profile=self.presence_profile,
-            keeps=_rooms(self.presence_keep, KEEP_CLAIM, Names.literal),
-            visible_in=_rooms(self.presence_visible_in, VISIBLE_CLAIM, Names.literal),
+            keeps=self.keeps(Names.literal),
+            visible_in=self.visible_in(Names.literal),
         )
 
     def _short_lived_grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:
@@ -174,12 +169,6 @@ def naming_the_claim(kind: str) -> Iterator[None]:
 
 def _either(values: Iterable[str]) -> str:
     return " or ".join(f'"{value}"' for value in values)
-
-
-def _rooms(
-    written: Sequence[str], claim: str, names: Callable[[Iterable[str]], Names]
-) -> Names | None:
-    return names(named_rooms(written, claim)) if written else None
 
 
 def _wall(seconds: float) -> WallMs:

@@ -51,6 +51,7 @@ from presence_actors.wire.validation import (
     LONE_SURROGATE,
     FrameRefused,
     identifier,
+    user_id,
     with_whole_characters,
 )
 
@@ -448,8 +449,9 @@ def _dev_identity(token: str) -> Identity:
     prefix = next((p for p in (OPEN_PREFIX, OPEN_SERVER_PREFIX) if token.startswith(p)), None)
     if prefix is None:
         raise TokenRefused(ErrorCode.UNAUTHORIZED, _NO_KEY)
+    read = identifier if prefix == OPEN_SERVER_PREFIX else user_id
     try:
-        user = identifier(token.removeprefix(prefix), what="user")
+        user = read(token.removeprefix(prefix), what="user")
     except FrameRefused as refused:
         raise TokenRefused(ErrorCode.UNAUTHORIZED, refused.message) from refused
     scopes = tuple(Scope) if prefix == OPEN_SERVER_PREFIX else ()

@@ -37,7 +37,7 @@ from presence_actors.edge.http.turns import Turns
 from presence_actors.errors import GatewayBusy, PresenceError, Unavailable
 from presence_actors.wire.http_bodies import decode_body
 from presence_actors.wire.http_headers import DEADLINE_HEADER, MADE_HEADER, time_in
-from presence_actors.wire.validation import FrameRefused, identifier
+from presence_actors.wire.validation import FrameRefused, user_id
 
 __all__ = [
     "EVENTS",
@@ -256,7 +256,7 @@ class Call:
 
     def user(self) -> UserId:
         """Return the user that the path names."""
-        return UserId(identifier(self.request.match_info["user"], what="user"))
+        return user_id(self.request.match_info["user"], what="user")
 
     async def body(self, kind: type[_Body]) -> _Body:
         """Decode the body. Stop reading as soon as it exceeds the size limit."""

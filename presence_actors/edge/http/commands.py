@@ -12,7 +12,6 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
-from msgspec import UNSET, UnsetType
 from multidict import MultiMapping
 
 from presence_actors.core.commands import (
@@ -61,7 +60,6 @@ from presence_actors.wire.http_bodies import (
     ref_of,
     revocation_of,
     session_named,
-    warning_about,
     watcher_of,
 )
 from presence_actors.wire.http_headers import ISSUED_BEFORE_HEADER, time_in
@@ -95,7 +93,6 @@ class Chosen(msgspec.Struct, frozen=True):
     text: str
     emoji: str
     until: int | None
-    warning: str | UnsetType = UNSET
 
 
 async def kick(call: Call) -> web.Response:
@@ -153,8 +150,10 @@ async def _intent_after(call: Call, command: ReadIntent | AmendIntent) -> web.Re
 
 async def set_intent(call: Call) -> web.Response:
     """Set the intent of a user."""
-    body = await call.body(IntentBody)
-    return await _choose(call, call.user(), intent_of(body, _made(call)), warning_about(body))
+    intent = intent_of(await call.body(IntentBody), _made(call))
+    if intent.keeps_hiding:
+        return await _intent_after(call, AmendIntent(call.user(), intent))
+    return await _choose(call, call.user(), intent)
 
 
 async def clear_intent(call: Call) -> web.Response:
@@ -162,11 +161,9 @@ async def clear_intent(call: Call) -> web.Response:
     return await _choose(call, call.user(), Intent())
 
 
-async def _choose(
-    call: Call, user: UserId, intent: Intent, warning: str | UnsetType = UNSET
-) -> web.Response:
+async def _choose(call: Call, user: UserId, intent: Intent) -> web.Response:
     await call.run(Choose(user, intent))
-    return answer(Chosen(user, intent.status, intent.text, intent.emoji, intent.until, warning))
+    return answer(Chosen(user, intent.chosen, **intent.changes, until=intent.until))
 
 
 # --- activities ----------------------------------------------------------------------------------
@@ -180,7 +177,6 @@ class UserActivity(msgspec.Struct, frozen=True):
     data: Meta | None = None
     until: WallMs | None = None
     offline: bool = False
-    warning: str | UnsetType = UNSET
 
 
 async def set_activity(call: Call) -> web.Response:
@@ -188,7 +184,7 @@ async def set_activity(call: Call) -> web.Response:
     name, body = call.request.match_info["activity"], await call.body(ActivityBody)
     command = activity_of(body, call.user(), name, _made(call))
     await call.run(command)
-    return answer(UserActivity(**msgspec.structs.asdict(command), warning=warning_about(body)))
+    return answer(UserActivity(**msgspec.structs.asdict(command)))
 
 
 async def clear_activity(call: Call) -> web.Response:
@@ -211,7 +207,6 @@ class Carried(msgspec.Struct, frozen=True):
     #: of a gateway goes unnoticed by subscribers.
     lease_ms: int
     beat_ms: int
-    warning: str | UnsetType = UNSET
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -225,7 +220,7 @@ async def publish(call: Call) -> web.Response:
     """Start or renew a session for an app server."""
     name, body = call.request.match_info["session"], await call.body(PresenceBody)
     command = presence_of(body, call.user(), name, lease_ms=_lease_ms(call))
-    return await _renew(call, name, command, warning_about(body))
+    return await _renew(call, name, command)
 
 
 async def withdraw(call: Call) -> web.Response:
@@ -245,7 +240,7 @@ async def beat(call: Call) -> web.Response:
         left_ms = max(expires - SystemClock().now().wall, call.api.beat_ms) + call.api.grace_ms
         lease_ms = min(command.lease_ms, max(left_ms, HTTP_LEASE_MS_MIN))
         command = msgspec.structs.replace(command, lease_ms=lease_ms)
-    return await _renew(call, body.session, command, warning_about(body))
+    return await _renew(call, body.session, command)
 
 
 async def leave(call: Call) -> web.Response:
@@ -269,13 +264,13 @@ def _lease_ms(call: Call) -> int:
     return max(_BEATS_MISSED * call.api.beat_ms, HTTP_LEASE_MS_MIN)
 
 
-async def _renew(call: Call, name: str, command: Publish, warning: str | UnsetType) -> web.Response:
+async def _renew(call: Call, name: str, command: Publish) -> web.Response:
     full = call.driver.refusal("")
     if full is not None:
         raise GatewayBusy(what=full, where="", retry_after_ms=_RETRY_MS)
     result = await call.run(command, call.permits())
     since, beat_ms = result.at or WallMs(0), min(command.lease_ms // 2, call.api.beat_ms)
-    return answer(Carried(command.user, name, since, command.lease_ms, beat_ms, warning))
+    return answer(Carried(command.user, name, since, command.lease_ms, beat_ms))
 
 
 async def _end(call: Call, name: str, user: UserId) -> web.Response:
@@ -325,7 +320,6 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     issued_before: int | None = None
     jti: str | None = None
     exp: int | None = None
-    warning: str | UnsetType = UNSET
 
 
 async def change_block(call: Call) -> web.Response:
@@ -374,10 +368,10 @@ async def _privacy(call: Call) -> Privacy:
 async def revoke(call: Call) -> web.Response:
     """Revoke one token by its id, or the tokens and permits that were issued before a time."""
     body = await call.body(RevocationBody)
-    command, warning = revocation_of(body), warning_about(body)
+    command = revocation_of(body)
     result = await call.run(command)
     if isinstance(command, RevokeToken):
-        return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000, warning=warning))
+        return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000))
     before = (result.at or 0) // 1_000
     return answer(
         Revoked(
@@ -385,7 +379,6 @@ async def revoke(call: Call) -> web.Response:
             room=command.room,
             users=command.watched,
             issued_before=before,
-            warning=warning,
         )
     )
 

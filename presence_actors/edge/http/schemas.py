@@ -14,12 +14,12 @@ from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
 from presence_actors.core.views import ProcessSummary
-from presence_actors.edge.http.commands import Carried, Chosen, Revoked, UserActivity
 from presence_actors.edge.http.console import LatestRefusals, LatestWebhooks
 from presence_actors.edge.http.responses import Failure
-from presence_actors.edge.http.triggers import TriggerCancelled, TriggerSet
+from presence_actors.edge.http.triggers import TriggerCancelled
 from presence_actors.wire import http_bodies
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
+from presence_actors.wire.validation import SECONDS_MAX, SECONDS_MIN
 
 Schema = dict[str, object]
 
@@ -62,10 +62,10 @@ PLACE: Final[Schema] = {**STRING, "pattern": "^Wy[A-Za-z0-9_-]+$"}
 LIMIT: Final = integer(1, limits.QUERY_ENTRIES_MAX)
 #: Milliseconds since 1970. Anything else was meant in another unit.
 MOMENT: Final = integer(10**11, 10**14 - 1)
-SECONDS: Final = integer(1, http_bodies.SECONDS_MAX)
+SECONDS: Final = integer(SECONDS_MIN, SECONDS_MAX)
 _SPAN: Final[Schema] = {
     "maxLength": 40,
-    "pattern": r"^([1-9][0-9]{3,}|([0-9]+(\.[0-9]+)? *(ms|min|m|s|h|d) *)+)$",
+    "pattern": r"^([0-9]+(\.[0-9]+)? *(ms|min|m|s|h|d) *)+$",
 }
 DURATION: Final = STRING | _SPAN
 
@@ -104,7 +104,7 @@ _PRESENCE: Final[dict[str, Schema]] = {
 _END: Final[dict[str, Schema]] = {"until": {"anyOf": [MOMENT, {"type": "null"}]}, "for": _SPAN}
 _TEXTS: Final = {"text": TEXT, "emoji": text(limits.EMOJI_CHARACTERS_MAX)}
 _WATCHERS: Final = array(ID, limits.BLOCKS_PER_COMMAND_MAX, count_min=0)
-_CLAIMED_TIME: Final[Schema] = {"exclusiveMinimum": 0, "maximum": http_bodies.SECONDS_MAX}
+_CLAIMED_TIME: Final[Schema] = {"minimum": SECONDS_MIN, "maximum": SECONDS_MAX}
 _SILENCE: Final = _meanings(
     silent="The servers and zones that are out of contact.",
     as_of="The oldest last contact with those.",
@@ -128,10 +128,6 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         target="For a missing permission: the topic in which `action` is forbidden."
     ),
     TriggerCancelled: _meanings(ended="Whether this call has ended an armed trigger."),
-    **dict.fromkeys(
-        (Carried, Chosen, Revoked, TriggerSet, UserActivity),
-        _meanings(warning="Only if a time in the body may be meant in another unit."),
-    ),
     Refusal: _meanings(
         count="How often this gateway has refused the same, from `first_at` to `at`.",
         user="Null, like `namespace`, unless a token with the right signature has named her.",

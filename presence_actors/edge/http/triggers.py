@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import msgspec
 from aiohttp import web
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from presence_actors.core.commands import FindSources, WhenGone
@@ -20,7 +20,7 @@ from presence_actors.edge.http.calls import Call
 from presence_actors.edge.http.online import ask_slices, walked, walking
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
-from presence_actors.wire.http_bodies import TriggerBody, trigger_of, warning_about
+from presence_actors.wire.http_bodies import TriggerBody, trigger_of
 from presence_actors.wire.peer import TRIGGERS_SUBJECT
 from presence_actors.wire.validation import FrameRefused, identifier, room_topic
 
@@ -45,7 +45,6 @@ class TriggerSet(_Named, frozen=True):
     """A trigger that is armed and saved."""
 
     after_ms: int
-    warning: str | UnsetType = UNSET
 
 
 async def set_trigger(call: Call) -> web.Response:
@@ -53,7 +52,7 @@ async def set_trigger(call: Call) -> web.Response:
     body = await call.body(TriggerBody)
     command = trigger_of(body, call.request.match_info["trigger"])
     await call.run(command)
-    return answer(TriggerSet(*_names(command), command.after_ms, warning_about(body)))
+    return answer(TriggerSet(*_names(command), command.after_ms))
 
 
 async def cancel(call: Call) -> web.Response:

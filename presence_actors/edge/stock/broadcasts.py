@@ -10,6 +10,7 @@ from aiohttp import web
 from presence_actors.core.commands import CheckAccess
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.grants import Action
+from presence_actors.core.ids import SERVICE_USERS
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.vocabulary import Broadcast, ErrorCode, Identity
@@ -90,7 +91,9 @@ class Broadcasts:
         call.limit_rate(self._rate_limiter, "user_http_broadcasts", message, count=len(broadcasts))
         await call.run(CheckAccess(Action.SAY, [one.topic for one in broadcasts]), call.permits())
         sender = call.identity
-        call.driver.host.post(BroadcastPosted(sender.namespace, broadcasts, sender.user))
+        user = None if sender.user in SERVICE_USERS else sender.user
+        posted = BroadcastPosted(sender.namespace, broadcasts, user, bool(sender.scopes))
+        call.driver.host.post(posted)
         return web.Response(status=202)
 
     def _identity(self, request: web.Request) -> Identity:

@@ -55,6 +55,8 @@ POSTED_MAX: Final = BROADCASTS_PER_SECOND_MAX
 
 _DECODER: Final = msgspec.json.Decoder()
 _ENVELOPE: Final = ("type", "event")
+#: What the handlers of Supabase clients get as `meta`, with a message of an app server.
+_FROM_BACKEND: Final = b'{"from_backend":true}'
 _NO_PERSIST: Final = "persist is not supported: broadcasts are not stored"
 
 
@@ -76,6 +78,8 @@ def checked_broadcast(payload: object, *, topic: str) -> BroadcastPayload:
     else:
         fields = fields_of(payload, "the payload of a broadcast")
         _check_options(fields)
+        if isinstance(meta := fields.get("meta"), dict) and "from_backend" in meta:
+            raise FrameRefused(ErrorCode.BAD_FRAME, "only the gateway sets meta.from_backend")
         event = fields.get("event")
         if not isinstance(event, str):
             raise FrameRefused(ErrorCode.BAD_FRAME, "the event of a broadcast must be a string")
@@ -212,6 +216,7 @@ def _encode(broadcast: Said, version: Version, topic: str, quirks: Quirks) -> by
             event=broadcast.event,
             payload=broadcast.payload,
             is_json=not broadcast.binary,
+            metadata=_FROM_BACKEND if broadcast.from_backend else b"",
         )
     if broadcast.whole and not quirks.payload_only:
         return tail(version, topic=topic, event=BROADCAST, payload=broadcast.whole)
@@ -220,6 +225,6 @@ def _encode(broadcast: Said, version: Version, topic: str, quirks: Quirks) -> by
         encode_json(broadcast.event),
         b',"payload":',
         broadcast.payload,
-        b"}",
+        b',"meta":%b}' % _FROM_BACKEND if broadcast.from_backend else b"}",
     )
     return tail(version, topic=topic, event=BROADCAST, payload=b"".join(pieces))

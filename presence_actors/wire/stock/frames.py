@@ -352,9 +352,11 @@ def push_frame(version: Version, join_ref: Ref, shared: bytes) -> bytes:
     return shared
 
 
-def broadcast_frame(*, topic: str, event: str, payload: bytes, is_json: bool = False) -> bytes:
+def broadcast_frame(
+    *, topic: str, event: str, payload: bytes, is_json: bool = False, metadata: bytes = b""
+) -> bytes:
     """Encode a binary broadcast in version 2. Topic and event have at most 255 bytes each."""
-    texts = (topic.encode(), event.encode(), b"")
+    texts = (topic.encode(), event.encode(), metadata)
     sizes = bytes(len(text) for text in texts)
     head = bytes((_USER_BROADCAST, *sizes, _JSON if is_json else _RAW))
     return b"".join((head, *texts, payload))

@@ -9,6 +9,7 @@ import pytest
 
 import presence_actors
 from presence_actors import Join, Knobs, Message, Status, Unavailable, Update, UsageError
+from presence_actors.backend import Prefix
 from presence_actors.client.blocking import connect
 from presence_actors.core.grants import Scope
 from presence_actors.embedded import Server
@@ -31,7 +32,7 @@ def request(server, token, line, body):
     connection = HTTPConnection(server.http_url.removeprefix("http://"), timeout=10)
     connection.request(*line.split(), json.dumps(body), {"Authorization": f"Bearer {token}"})
     answer = connection.getresponse()
-    found = answer.status, json.load(answer).get("message")
+    found = answer.status, json.loads(answer.read() or "{}").get("message")
     connection.close()
     return found
 
@@ -55,7 +56,7 @@ def test_a_rename_is_one_update_and_an_equal_refresh_is_none(server):
 
 
 def test_an_invisible_user_sits_and_types_at_her_table_and_is_offline(server):
-    with server.connect("ivy", visible_in=["table-*"]) as ivy, server.connect("joe") as joe:
+    with server.connect("ivy", visible_in=[Prefix("table-")]) as ivy, server.connect("joe") as joe:
         ivy.set_intent("invisible")
         watched = joe.join("table-1")
         watched.listen()

@@ -97,9 +97,9 @@ class World:
         ]
         return StatusFrame(
             user=UserId(user),
-            status=UserStatus((intent.status or best[0]) if live else "offline"),
+            status=UserStatus((intent.chosen or best[0]) if live else "offline"),
             devices=sorted(device for device, _ in live),
-            text=intent.text,
+            text=intent.text or "",
         )
 
     def publish_status(self, user: str) -> None:

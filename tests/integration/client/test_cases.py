@@ -295,6 +295,8 @@ class Case:
             case "intent":
                 frame = None if expected is None else {"type": "own", **expected}
                 assert msgspec.to_builtins(self.client.intent) == frame
+            case "restated":
+                assert {key: gateway.hellos[-1]["intent"].get(key) for key in expected} == expected
             case "idle_ms_max":
                 assert gateway.hellos[-1].get("idle_ms", 0) <= expected
             case _:

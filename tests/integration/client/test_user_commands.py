@@ -18,7 +18,7 @@ from presence_actors import Join, Leave, connect
 from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import Entry, Intent
+from presence_actors.core.vocabulary import Entry
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.embedded import Server
 from tests.command_line import run_here
@@ -128,27 +128,15 @@ def test_join_lists_the_members_and_leaves_on_exit(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_set_sets_the_intent_of_a_user(cluster: Cluster) -> None:
-    """The command connects as that user and sets an intent with an expiry."""
-
-    async def scenario() -> None:
-        async with cluster(1) as gateways:
-            ran = await presence(
-                "set",
-                "alice",
-                "away",
-                "--text",
-                "lunch",
-                "--until",
-                "30m",
-                PRESENCE_URL=gateways[0].url,
-            )
-            assert (ran.status, ran.out) == (0, "alice shows away for 30m\n")
-            (intent,) = gateways[0].received_of(Intent)
-            assert (intent.status, intent.text) == ("away", "lunch")
-            assert gateways[0].world.intents["alice"].until is not None
-
-    run(scenario)
+def test_set_sets_the_intent_of_a_user() -> None:
+    with Server(token_key=None) as server:
+        words = ("set", "alice", "away", "--text", "lunch", "--until", "30m")
+        ran = run_here(*words, PRESENCE_URL=server.url)
+        assert (ran.returncode, ran.stdout) == (0, "alice shows away for 30m\n")
+        intent = server.backend.intent("alice")
+        assert (intent.status, intent.text) == ("away", "lunch")
+        assert intent.until is not None
+        assert server.backend.statuses(["alice"])["alice"].last_seen is None
 
 
 def test_the_who_command_queries_over_http_and_prints_safe_text(cluster: Cluster) -> None:
@@ -195,12 +183,12 @@ def test_a_token_and_a_permit_name_the_rooms_that_show_an_invisible_user() -> No
     verifier, options = TokenVerifier(KEY.encode()), ("eve", "--join", "t", "--visible-in", "t")
     for command, verify in (("token", verifier.verify), ("permit", verifier.verify_permit)):
         signed = verify(run_here(command, *options, PRESENCE_JWT_KEY=KEY).stdout.strip())
-        assert signed.visible_in.exact == signed.keeps.exact == ("t",)
+        assert (signed.visible_in.exact, signed.keeps) == (("t",), None)
 
 
 def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) -> None:
     """The key comes from the environment, or from a file that only its owner can read."""
-    ran = run_here("token", "alice")
+    ran = run_here("token", "alice", PRESENCE_STATE_DIR=str(tmp_path / "state"))
     assert (ran.returncode, ran.stdout) == (0, "dev:alice\n")
     assert "open gateway" in ran.stderr
     ran = run_here("token", "alice", "--ns", "shop", PRESENCE_JWT_KEY=KEY)

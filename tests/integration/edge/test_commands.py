@@ -175,7 +175,7 @@ async def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
 
 
 @pytest.mark.slow
-async def test_a_time_that_may_be_in_another_unit_is_taken_with_a_warning(play: Play) -> None:
+async def test_a_time_that_may_be_in_another_unit_is_refused_with_the_spelling(play: Play) -> None:
     bare, dated = ("7200", " 7200.5", "7200ms"), (3_600, 7_200.5, 1_700_000_000)
     async with QuickZone(webhook=("http://127.0.0.1:1/", KEY)) as cluster, Shop(cluster) as shop:
         for route, body, field, times in (
@@ -188,12 +188,13 @@ async def test_a_time_that_may_be_in_another_unit_is_taken_with_a_warning(play: 
             ("POST /v1/revocations", {"user": "bob"}, "issued_before", dated),
         ):
             answers = [await shop.ask(*route.split(), body | {field: time}) for time in times]
-            assert [status for status, _ in answers] == [200] * 3
-            warned = [one.get("warning", "").partition(" = ")[0] for _, one in answers]
-            assert warned == [field, field, ""], route
-        _, trigger = await shop.ask("PUT", "/v1/triggers/seat", {"user": "ann", "after": "3600"})
-    assert trigger["after_ms"] == 3_600
-    assert "means milliseconds; give 3600s for seconds" in trigger["warning"]
+            assert [status for status, _ in answers] == [400, 400, 200], route
+            says = "such as 1764000000" if times is dated else '"7200s"'
+            assert says in answers[0][1]["message"]
+        cursor = (await shop.ask("GET", "/v1/users?ids=ann"))[1]["cursor"]
+        for query in (f"cursor={cursor}&wait=25", "max_staleness=5"):
+            status, refusal = await shop.ask("GET", f"/v1/users?ids=ann&{query}")
+            assert (status, "needs a unit" in refusal["message"]) == (400, True)
 
 
 @pytest.mark.slow

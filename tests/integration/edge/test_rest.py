@@ -220,10 +220,10 @@ async def test_query_parameters_reach_the_machine(play: Play) -> None:
     async with Gateway() as gateway:
         await gateway.get("/v1/topics/a?cursor=xyz&wait=1.5s&max_staleness=2m&limit=10")
         await gateway.get("/v1/topics/a?page=0123456789abcdef")
-        await gateway.get("/v1/topics/a?cursor=xyz&wait=500")
-        first, second, bare = gateway.machine.told(QueryReceived)
+        await gateway.get("/v1/topics/a?cursor=xyz&wait=500ms")
+        first, second, short = gateway.machine.told(QueryReceived)
         assert (first.cursor, first.wait_ms, first.limit) == ("xyz", 1_500, 10)
-        assert bare.wait_ms == 500
+        assert short.wait_ms == 500
         assert first.max_staleness_ms == 120_000
         assert (second.after, second.cursor, second.max_staleness_ms) == (
             "0123456789abcdef",

@@ -11,6 +11,7 @@ from presence_actors import connect
 from presence_actors.core.grants import Scope
 from presence_actors.embedded import Server
 from presence_actors.runtime.gateway_urls import get
+from presence_actors.signing.names import Prefix
 from presence_actors.signing.tokens import mint
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
@@ -179,7 +180,7 @@ async def test_the_console_finds_an_invisible_user_only_at_a_table_that_shows_he
     async with App() as app:
         link, rooms = app.operator_token(), ["table-1", "table-2", "lobby"]
         await app.kit.set_intent("ivy", "invisible")
-        token = app.kit.token("ivy", join=rooms, visible_in=["table-*"])
+        token = app.kit.token("ivy", join=rooms, visible_in=[Prefix("table-")])
         async with connect(app.server.urls[1], token) as ivy:
             for room in reversed(rooms):
                 await ivy.join(room)

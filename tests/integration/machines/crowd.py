@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Iterator
 from types import SimpleNamespace
 from typing import TypeVar
 
-from presence_actors.backend import AsyncBackend
+from presence_actors.backend import AsyncBackend, Prefix
 from presence_actors.client import Event, Interrupted, Status, connect
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
@@ -107,7 +107,7 @@ class Crowd(App):
         self._tasks.append(asyncio.create_task(self._keep_choosing()))
 
     async def _sign_in(self, user: str) -> None:
-        token = self._backend.token(user, users=["*"], ttl_s=7_200)
+        token = self._backend.token(user, users=[Prefix("")], ttl_s=7_200)
         self.clients[user] = await connect(self._url, token, timeout_s=60).open()
 
     async def _settle(self, number: int) -> None:

@@ -24,6 +24,7 @@ import pytest
 from presence_actors.backend import AsyncBackend
 from presence_actors.client import connect, connector
 from presence_actors.lab.experiments.real.network import Network
+from presence_actors.signing.names import Prefix
 from presence_actors.signing.tokens import mint
 from tests.integration.machines.app import App, eventually
 from tests.integration.machines.conftest import require, require_programs
@@ -138,7 +139,7 @@ async def live_through(events: dict[str, list[str]], server: Server, laptop: Lap
     hidden, groups = {*users[:HIDDEN]}, [users[n : n + 20] for n in range(0, CLIENTS, 20)]
 
     async def sign_in(user: str) -> None:
-        token = mint(user, key=key, users=["*"])
+        token = mint(user, key=key, users=[Prefix("")])
         app.clients[user] = await connect(URL, token, timeout_s=60).open()
 
     async with App(SimpleNamespace(outside=laptop.machine)).running() as app:

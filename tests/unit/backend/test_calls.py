@@ -260,24 +260,6 @@ def test_a_mistake_is_named_before_anything_is_sent(scripted, mistake, cause):
         mistake(scripted()[0])
 
 
-@pytest.mark.parametrize(
-    ("call", "advice", "sent"),
-    [
-        (lambda one: next(one.changes(rooms=["a", "table-*"])), "when_gone", "room%3Atable-%2A"),
-        (lambda one: next(one.changes(users=["table-*"])), "webhooks", "users=table-%2A"),
-        (lambda one: one.when_gone("s", room="table-*"), "for each room", "triggers/s"),
-    ],
-)
-def test_a_name_like_a_pattern_is_sent_with_a_warning_at_the_apps_line(
-    scripted, call, advice, sent
-):
-    backend, script = scripted((200, {}))
-    with pytest.warns(UserWarning, match=rf'^"table-\*" means exactly.*{advice}') as caught:
-        call(backend)
-    assert [one.filename for one in caught] == [__file__]
-    assert script.requests[0].url.endswith(sent)
-
-
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 def test_a_pickle_has_the_key_and_a_repr_has_not(kind):
     backend = kind("wss://a.invalid/p/ws", key=f"{KEY}\n", webhook_key=KEY, namespace="shop")

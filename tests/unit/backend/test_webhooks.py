@@ -64,29 +64,29 @@ def test_the_kit_and_the_standard_library_agree(case):
     headers, backend = make_headers(), Backend(URL, webhook_key=OURS)
     if cause is None:
         theirs = Webhook(OURS).verify(body, headers)["data"]
-        assert backend.read_webhook(headers, body) == StatusChange(**theirs)
+        assert backend.read_any_webhook(headers, body) == StatusChange(**theirs)
         return
     with pytest.raises(WebhookVerificationError):
         Webhook(OURS).verify(body, headers)
     with pytest.raises(WebhookRefused, match=cause):
-        backend.read_webhook(headers, body)
+        backend.read_any_webhook(headers, body)
 
 
 def test_either_key_of_a_key_file_verifies():
     backend = Backend(URL, webhook_key=f"{OURS}\r\n{NEW}\r\n".encode("utf-8-sig"))
-    assert [backend.read_webhook(signed(key), BODY).number for key in (OURS, NEW)] == [3, 3]
+    assert [backend.read_any_webhook(signed(key), BODY).number for key in (OURS, NEW)] == [3, 3]
 
 
 def test_garbage_is_refused_like_a_forgery():
     backend = Backend(URL, webhook_key=OURS)
     with pytest.raises(WebhookRefused, match="no signature matches"):
-        backend.read_webhook(signed(signature="é \udcff ,", id="\udcff"), b"\xff")
+        backend.read_any_webhook(signed(signature="é \udcff ,", id="\udcff"), b"\xff")
     with pytest.raises(WebhookRefused, match="no status change"):
-        backend.read_webhook(signed(OURS, body=b"{}"), b"{}")
+        backend.read_any_webhook(signed(OURS, body=b"{}"), b"{}")
 
 
 def test_mistakes_of_the_caller_are_not_taken_for_forgeries():
     with pytest.raises(UsageError, match="body is a dict"):
-        Backend(URL, webhook_key=OURS).read_webhook(signed(OURS), json.loads(BODY))
+        Backend(URL, webhook_key=OURS).read_any_webhook(signed(OURS), json.loads(BODY))
     with pytest.raises(UsageError, match="webhook_key="):
-        Backend(URL).read_webhook(signed(OURS), BODY)
+        Backend(URL).read_any_webhook(signed(OURS), BODY)

@@ -87,3 +87,9 @@ def test_only_known_names_are_statuses(word: str, status: EntryStatus | None) ->
     """Names must match exactly."""
     assert EntryStatus.of(word) is status
     assert status is None or status.word == word
+
+
+def test_the_stored_form_of_a_text_that_expires_while_she_is_invisible_stays() -> None:
+    value = IntentValue("invisible", "tea", "", None, amended=WallMs(5), text_until=WallMs(9))
+    stored = b"\x98\xa9invisible\xa3tea\xa0\xc0\xc0\xc2\x05\x09"
+    assert (encode_value(value), decode_intent(stored)) == (stored, value)

@@ -84,7 +84,10 @@ def test_a_signature_is_of_the_id_the_time_and_the_body() -> None:
         (b"0123456789abcdef" * 4 + b"\n", [b"0123456789abcdef" * 4]),
         (b"x" * 20 + b"\n" + b"y" * 20, [b"x" * 20 + b"\n" + b"y" * 20]),
         # During a key rotation.
-        (b"whsec_" + base64.b64encode(KEY) + b"\r\n" + b"x" * 24 + b"\n\n", [KEY, b"x" * 24]),
+        (
+            b"whsec_" + base64.b64encode(KEY) + b"\r\nwhsec_" + b"eHh4" * 8 + b"\n\n",
+            [KEY, b"x" * 24],
+        ),
     ],
 )
 def test_a_key_file_holds_one_key_or_several(text: bytes, keys: list[bytes]) -> None:

@@ -7,8 +7,8 @@ from presence_actors.wire.validation import FrameRefused
 
 
 def test_each_header_has_its_unit() -> None:
-    headers = {MADE_HEADER: "7", ISSUED_BEFORE_HEADER: "7"}
-    assert [time_in(headers, name) for name in headers] == [7, 7_000]
+    headers = {MADE_HEADER: "7", ISSUED_BEFORE_HEADER: "1700000000"}
+    assert [time_in(headers, name) for name in headers] == [7, 1_700_000_000_000]
     assert time_in({}, MADE_HEADER) is None
 
 

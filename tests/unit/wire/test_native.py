@@ -26,7 +26,6 @@ from presence_actors.core.vocabulary import (
     ClientMessage,
     ErrorCode,
     Hello,
-    Intent,
     Ping,
     Pong,
     ServerMessage,
@@ -134,12 +133,9 @@ def test_a_field_that_is_not_known_is_ignored() -> None:
         # The clock of the client was set back.
         ('{"type":"hello","idle_ms":-3600000}', Hello()),
         ('{"type":"unset","topic":"lobby","age_ms":-5}', Unset(topic="room:lobby")),
-        ('{"type":"intent","status":"online"}', Intent()),
     ],
 )
-def test_negative_ages_and_the_online_intent_are_normalised(
-    frame: str, meant: ClientMessage
-) -> None:
+def test_negative_ages_are_normalised(frame: str, meant: ClientMessage) -> None:
     assert decode_client(frame) == meant
 
 

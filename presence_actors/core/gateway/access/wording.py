@@ -57,6 +57,9 @@ def missing_permission(
     )
     cause = ", and ".join(opened) or f"{source} no {kind}"
     remedy = "" if permits or token != Grants() else _REMEDY
+    exact = (given for names in _sets(token, action, topic) for given in names.exact)
+    if any(given.endswith("*") and name.startswith(given[:-1]) for given in exact):
+        remedy = ", where * is no pattern; see CHANGELOG.md#write-patterns-as-prefixes"
     return f"{_denial(user, verb, topic)}; {cause}{remedy}"
 
 

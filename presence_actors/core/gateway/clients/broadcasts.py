@@ -169,6 +169,7 @@ class Broadcaster:
         for message in event.broadcasts:
             topic = Topic(f"{event.namespace}/{message.topic}")
             broadcast = _to_broadcast(topic, message, event.sender, ref=None)
+            broadcast = msgspec.structs.replace(broadcast, from_backend=event.from_backend)
             self.counts["said"] += 1
             self._fan_out(broadcast, exclude=None)
 

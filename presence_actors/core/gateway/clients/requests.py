@@ -278,7 +278,10 @@ class ClientRequests:
         now = gateway.now
         made = connection.date_intent(message, now, gateway.stall_guard.unread_since(now.instant))
         request = gateway.pending_acks.add_request(connection.id, message.id)
-        gateway.registry.set_intent(session.topic, session.user, message, made, request)
+        if message.keeps_hiding:
+            gateway.registry.set_text(session, message, made, request)
+        else:
+            gateway.registry.set_intent(session.topic, session.user, message, made, request)
 
     def _on_amend(self, connection: Connection, session: Session, message: Amend) -> None:
         gateway, connection_id = self._gateway, connection.id

@@ -39,9 +39,9 @@ def intent_error(message: Intent) -> str | None:
 def intent_row(key: Key, message: Intent, made: int, *, restated: bool = False) -> Row:
     """Return an intent as an unstamped row, as if it were the user's first."""
     value = IntentValue(
-        status="" if message.status == _NO_INTENT_ALIAS else message.status,
-        text=message.text,
-        emoji=message.emoji,
+        status=message.chosen,
+        text=message.text or "",
+        emoji=message.emoji or "",
         until=None if message.until is None else WallMs(message.until),
         restated=restated,
     )
@@ -73,8 +73,11 @@ class Intents:
             return _NO_INTENT
         return OwnIntent(status=value.status, text=value.text, emoji=value.emoji, until=value.until)
 
-    def amend(self, topic: Topic, user: UserId, amend: Amend) -> None:
-        """Send a replica the current intent with another text or emoji, unless that is later."""
+    def amend(self, topic: Topic, user: UserId, amend: Amend | Intent) -> None:
+        """Send a replica the current intent with another text or emoji, unless that is later.
+
+        An `Intent` that `keeps_hiding` also replaces the status and its end, except `invisible`.
+        """
         current, before = self._current(topic, user), self.own(topic, user)
         made = self._ago(amend.age_ms)
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
@@ -84,11 +87,20 @@ class Intents:
         if current is not None and self._subscriptions.markers.erases(current):
             current, before = None, _NO_INTENT
         own = replace(before, **amend.changes)
-        if own == before:
+        text_until_before = intent_of(filter(None, [current]), self._context.now.wall).text_until
+        text_until = text_until_before
+        if isinstance(amend, Intent):
+            end = None if amend.until is None else WallMs(amend.until)
+            if own.status == IntentStatus.INVISIBLE:
+                text_until = end
+            else:
+                own = replace(own, status="", until=end)
+        if (own, text_until) == (before, text_until_before):
             return
         # An emptied intent ends now. By its epoch, it might be old enough to be dropped at once.
         until = own.until if own.status or own.text or own.emoji else self._context.now.wall
-        value, holder = IntentValue(own.status, own.text, own.emoji, until, amended=made), AMENDMENT
+        value = IntentValue(own.status, own.text, own.emoji, until, amended=made)
+        value, holder = replace(value, text_until=text_until), AMENDMENT
         if current is None:
             epoch = intent_epoch(generation_of(forgotten_at), forgotten_at or 0)
         else:

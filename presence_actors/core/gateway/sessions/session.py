@@ -24,6 +24,7 @@ from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
     NodeId,
+    RequestId,
     SessionId,
     Topic,
     UserId,
@@ -261,6 +262,7 @@ class Session:
         "topic",
         "unconfirmed",
         "user",
+        "waiting_text",
     )
 
     def __init__(
@@ -315,6 +317,8 @@ class Session:
         self.intent = IntentStatus.NONE
         #: The intent in the client's hello and when it was made, until the user's topic has loaded.
         self.restated: tuple[Intent, Instant] | None = None
+        #: An intent without a status, its time and its requests, until her intent has loaded.
+        self.waiting_text: tuple[Intent, Instant, list[RequestId | None]] | None = None
         #: Whether the connection gets the user's intent, and what it was last sent.
         self.takes_own = False
         self.told: OwnIntent | None = None

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from crdt.rows import order_of
-from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
+from presence_actors.core.ids import SERVICE_USERS, ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -94,7 +94,7 @@ class _SortedRecords:
             self.changed_at.pop(name, None)
             if row is not None:
                 self.changed_at[name] = stamp_wall(row.stamp)
-                if is_on(row):
+                if is_on(row) and row.key[1] not in SERVICE_USERS:
                     self.hidden[name], self.epochs[name] = goodbye_in(row), row.epoch
         elif kind.startswith(HIDDEN_FROM):
             self.hidden_from.pop(name, None)

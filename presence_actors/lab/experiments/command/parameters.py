@@ -23,9 +23,8 @@ from presence_actors.cli.quantities import (
     parse_span,
     parse_whole,
     span_text,
-    unit_warning,
 )
-from presence_actors.config import Knobs, parse_knob
+from presence_actors.config import parse_knob
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.experiments.definition import (
     CUSTOM,
@@ -70,8 +69,6 @@ _LIST: Final = re.compile(r"\[?(?!\d+,\d+%)\b(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?
 #: The value of an argument. In a sweep it names a folder, so it cannot be `..`.
 _ARGUMENT: Final = re.compile(r"[-.]?\w[\w.%+-]*")
 _MIXED: Final = "mixes shares with and without %; give each value its unit, as in 0.1%, 1%"
-#: A setting without a unit is in milliseconds. So many times below its default, it meant seconds.
-_IMPLAUSIBLE: Final = 100
 
 
 class Swept(NamedTuple):
@@ -297,15 +294,7 @@ def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noq
 
 def _setting(name: str, parts: list[str]) -> tuple[str, int | Swept]:
     field, _ = parse_knob(name, "1s")
-
-    def read(text: str) -> int:
-        _, span_ms = parse_knob(name, text)
-        warning = unit_warning(name, text)
-        if warning and span_ms * _IMPLAUSIBLE < getattr(Knobs(), field):
-            raise ConfigError(name, text, f"has no unit; write {text}s, or {text}ms")
-        return span_ms
-
-    found = _one_or_several(read, parts)
+    found = _one_or_several(lambda text: parse_knob(name, text)[1], parts)
     if not isinstance(found, dict):
         return field, found
     return field, Swept(field.removesuffix("_ms"), found, ["--knob", f"{field}={','.join(found)}"])

@@ -121,7 +121,7 @@ def test_a_file_is_read_as_people_save_it(content):
         ("knob = ['a=1']", "line 1: knob is not an option; write a line [settings]"),
         ("link-port = 1\nLink_Port = 2", "line 2: Link_Port repeats link-port of line 1"),
         (
-            "[knobs]\nresend=1\nresend_ms=1",
+            "[knobs]\nresend='1s'\nresend_ms=1",
             "line 3: knobs.resend_ms repeats knobs.resend of line 2",
         ),
         ("port = 1\nport = 2", "line 2: port repeats an earlier one"),
@@ -139,7 +139,7 @@ def test_a_file_is_read_as_people_save_it(content):
         ("nodes = 2\nworkers = 2", "line 1: nodes cannot be combined with workers"),
         ("\n\nreplicas = 3", "line 3: replicas = 3: must be at most nodes = 2"),
         ("proxy = 'all'", "line 1: proxies = 'all': must be a network"),
-        ("[settings]\nclient_lease = 60", "line 2: client_lease_ms = 60: must be at least 2 x"),
+        ("[settings]\nclient_lease_ms = 60", "line 2: client_lease_ms = 60: must be at least 2 x"),
         ("host = '0.0.0.0'", "line 1: host = '0.0.0.0': needs --jwt-key-file"),
         ("metrics_host = '0.0.0.0'", "line 1: metrics_host = '0.0.0.0': is not loopback"),
         ("jwt_key_file = 'none'", "line 1: --jwt-key-file "),
@@ -189,11 +189,13 @@ def test_a_key_given_as_the_configuration_is_not_printed():
 
 
 def test_a_flag_counts_before_the_environment_and_that_before_the_file(monkeypatch):
-    monkeypatch.setenv("PRESENCE_KNOB_RESEND", "2")
+    monkeypatch.setenv("PRESENCE_KNOB_RESEND", "2ms")
     monkeypatch.setenv("PRESENCE_KNOB_FLUSH_MS", "2")
-    content = "port = 1\nnodes = 3\n[settings]\nresend = 1\nflush = 1\nbatch = 1\n[limits]\n"
+    content = (
+        "port = 1\nnodes = 3\n[settings]\nresend_ms = 1\nflush_ms = 1\nbatch = '1ms'\n[limits]\n"
+    )
     content += "user_reads = 1\nall = 'off'"
-    flags = {"port": 3, "workers": 4, "knob": ["flush=3"], "limit": ["user_watched=3"]}
+    flags = {"port": 3, "workers": 4, "knob": ["flush=3ms"], "limit": ["user_watched=3"]}
     config = given(content, **flags).settings().config
     assert (config.port, config.nodes, config.workers, config.gateways) == (3, 0, 4, 2)
     assert config.knobs == Knobs(batch_ms=1, resend_ms=2, flush_ms=3)
@@ -217,7 +219,7 @@ def test_other_commands_take_the_zone_from_the_file_even_if_it_has_a_mistake():
 @pytest.mark.slow
 def test_what_show_prints_can_be_fed_back_and_has_no_secret():
     flags = "--workers 3 --metrics-port off --idp-jwks etc/jwks --idp-issuer i --idp-scope kick "
-    flags += "--knob resend=1500 --no-io-uring --address auto --data none --proxy 10.0.0.0/8"
+    flags += "--knob resend_ms=1500 --no-io-uring --address auto --data none --proxy 10.0.0.0/8"
     FILE.write_text(USUAL)
     shown = run_here("config", "show", *flags.split(), PRESENCE_CONFIG=str(FILE)).stdout
     assert "xxxx" not in shown
@@ -295,14 +297,22 @@ def test_the_shipped_file_is_valid_with_and_without_its_examples():
 
 
 @pytest.mark.slow
-def test_a_duration_without_a_unit_gets_a_warning():
-    FILE.write_text("[settings]\ngrace_connection = 20\nresend_ms = 400\nflush = '4ms'")
-    words = f"config check --dev --address auto --config {FILE} --knob auto-away=300".split()
-    result = run_here(*words, PRESENCE_KNOB_SNAPSHOT_WAIT="2", PRESENCE_KNOB_DRIFT_MS_MAX="900")
-    assert result.returncode == 0
-    assert "line 2: grace_connection = 20 means 20 ms" in result.stderr
-    assert re.findall(r'write "(\w+)"', result.stderr) == ["20s", "2s", "300s"]
-    assert '"3600s"' in run_here("token", "al", "--key-file=etc/key", "--ttl=3600").stderr
+def test_a_duration_needs_a_unit_unless_it_is_zero_or_its_name_has_one():
+    says = 'needs a unit; write "20s" for seconds, or "20ms"; see CHANGELOG.md#'
+    assert f"line 2: grace_connection = '20': {says}" in refusal(
+        "[settings]\ngrace_connection = 20"
+    )
+    FILE.write_text("[settings]\nresend_ms = 400\nflush = '4ms'\nbatch = 0")
+    check = f"config check --dev --config {FILE}".split()
+    assert run_here(*check, PRESENCE_KNOB_DRIFT_MS_MAX="900").returncode == 0
+    for result in (
+        run_here(*check, "--knob", "auto-away=20"),
+        run_here(*check, PRESENCE_KNOB_SNAPSHOT_WAIT="20"),
+        run_here("token", "al", "--key-file=etc/key", "--ttl=20"),
+        run_here("watch", "al", "--for=20"),
+        run_here("status", "--timeout=20"),
+    ):
+        assert (result.returncode, says in " ".join(result.stderr.split())) == (2, True)
 
 
 @pytest.mark.slow

@@ -143,7 +143,7 @@ def test_permissions_that_a_gateway_would_refuse_are_not_minted():
         mint("alice", key=KEY, join=[""])
     with pytest.raises(UsageError, match="opens nothing"):
         mint_permit("alice", key=KEY)
-    with pytest.raises(TypeError, match="lists of names"):
+    with pytest.raises(UsageError, match="list of names"):
         mint("alice", key=KEY, join="team:*")
 
 

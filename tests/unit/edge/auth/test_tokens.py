@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.signing.names import Prefix
 from presence_actors.signing.tokens import mint, mint_permit
 from tests.project_files import ROOT, text_of
 
@@ -341,20 +342,20 @@ def test_a_token_that_is_too_long_is_told_its_size() -> None:
 
 def test_a_token_or_a_permit_names_the_rooms_that_an_invisible_user_keeps() -> None:
     verifier = TokenVerifier(KEY)
-    keeps = verifier.verify(mint("eve", key=KEY, keep=["table-*", "room:hall"])).keeps
+    keeps = verifier.verify(mint("eve", key=KEY, keep=[Prefix("table-"), "room:hall"])).keeps
     assert [name in keeps for name in ("table-1", "hall", "lobby")] == [True, True, False]
     assert verifier.verify(mint("eve", key=KEY)).keeps is None
     permit = mint_permit("eve", key=KEY, join=["a", "b"], keep=["a"])
     assert [name in verifier.verify_permit(permit).keeps for name in "ab"] == [True, False]
     with pytest.raises(UsageError, match="keeps 'b', but does not open it"):
         mint_permit("eve", key=KEY, join=["a"], keep=["b"])
-    with pytest.raises(TypeError, match="not a string"):
+    with pytest.raises(UsageError, match="keep is one string"):
         mint("eve", key=KEY, keep="table")
 
 
 def test_the_rooms_in_which_she_stays_visible_are_patterns_only_in_a_token() -> None:
     verifier = TokenVerifier(KEY)
-    token = verifier.verify(mint("eve", key=KEY, keep=["hall"], visible_in=["t*"]))
+    token = verifier.verify(mint("eve", key=KEY, keep=["hall"], visible_in=[Prefix("t")]))
     assert [name in token.visible_in for name in ("t*", "t1", "hall")] == [True, True, False]
     assert "t1" not in token.grants.join
     permit = verifier.verify_permit(mint_permit("eve", key=KEY, join=["t*"], visible_in=["t*"]))

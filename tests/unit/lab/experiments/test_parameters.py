@@ -130,7 +130,7 @@ def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
         ('topology = "halves"\n[settings]\nusers = 5', "line 3: users = .*is not a setting"),
         ('faults = "5s loss 0.1, 0.5, 1% a | b"', "line 1: .*give each value its unit"),
         ('topology = "halves"\nusers = "100,200"', "line 2: .*a number or a list"),
-        ("[settings]\ngrace_connection = [5, 15]", "line 2: .*no unit; write 5s, or 5ms"),
+        ("[settings]\ngrace_connection = [5, 15]", "line 2: .*needs a unit; write .5s"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_line(tmp_path, text, message):
@@ -208,7 +208,7 @@ def test_the_line_repeats_a_run_with_the_arguments_of_an_adapter():
     )
 
 
-def test_a_setting_without_a_unit_is_in_milliseconds_where_that_is_plausible():
-    knobs = ["lease=9000", "flush=5", "grace_connection_ms=5"]
+def test_a_setting_has_its_unit_in_its_value_or_in_its_name():
+    knobs = ["lease=9s", "flush=5ms", "grace_connection_ms=5"]
     expected = {"lease_ms": 9_000, "flush_ms": 5, "grace_connection_ms": 5}
     assert read_flags({}, knobs) == {"settings": expected}

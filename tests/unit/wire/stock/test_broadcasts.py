@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from presence_actors.core.ids import Topic
 from presence_actors.core.limits import BROADCAST_DEPTH_MAX
+from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import Broadcast
 from presence_actors.wire.stock.broadcasts import (
     POSTED_MAX,
@@ -130,3 +132,13 @@ def test_a_room_is_named_by_its_topic() -> None:
     word = broadcast_of("lobby", BroadcastPayload("e", b"\xff", binary=True))
     assert word == Broadcast(topic="room:lobby", event="e", payload=b"\xff", binary=True)
     assert broadcast_of("user:bob", {"event": "e"}).topic == "room:user:bob"
+
+
+@pytest.mark.parametrize("binary", [False, True])
+def test_only_the_gateway_marks_a_broadcast_as_the_backends(binary: bool) -> None:
+    for from_backend in (False, True):
+        broadcast = Said(Topic("default/room:a"), "e", b"{}", binary, from_backend=from_backend)
+        frame = BroadcastCache().frame(broadcast, version=Version.V2, topic=LOBBY)
+        assert (b'{"from_backend":true}' in frame) == from_backend
+    with pytest.raises(FrameRefused, match="only the gateway"):
+        checked_broadcast({"event": "e", "meta": {"from_backend": True}}, topic=LOBBY)

@@ -7,9 +7,8 @@ import { onStatus } from "@/lib/statuses"
 export async function POST(request: Request) {
   const event = await presence.readWebhook(request).catch((error) => console.warn(error.message))
   if (!event) return new Response("Not signed by the service.", { status: 401 })
-  if (event.namespace !== presence.namespace) return new Response() // another tenant's
   if (event.type === "presence.gone") unlock(event)
-  else onStatus(event) // only if you mirror statuses
+  if (event.type === "presence.status") onStatus(event) // only if you mirror statuses
   after(() => presence.send("desk", "changed", {}).catch(console.warn)) // open pages load the tickets again
   return new Response()
 }

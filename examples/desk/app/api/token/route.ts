@@ -1,8 +1,10 @@
+import { prefix } from "presence-actors/server"
+
 import { caller } from "@/lib/login"
 import { presence } from "@/lib/presence"
 
 export async function POST(request: Request) {
   const agent = caller(request)
   if (!agent) return new Response("Sign in first.", { status: 401 })
-  return new Response(await presence.token(agent, { join: ["ticket:*"], watch: ["desk"], users: ["*"] }))
+  return new Response(await presence.token(agent, { join: [prefix("ticket:")], watch: ["desk"], users: [prefix("")] }))
 }
