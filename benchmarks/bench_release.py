@@ -72,7 +72,14 @@ def _running(
 
     with contextlib.ExitStack() as stack:
         if nodes == 1:
-            serve = ["env", f"PRESENCE_STATE_DIR={folder}", str(command), "serve", "--json", *flags]
+            serve = [
+                "/usr/bin/env",
+                f"PRESENCE_STATE_DIR={folder}",
+                str(command),
+                "serve",
+                "--json",
+                *flags,
+            ]
             process = stack.enter_context(child_process(serve))
             wait_for_line(process, "presence serve", containing=b'"url"')
             process_ids = [process.pid]

@@ -49,7 +49,8 @@ def test_a_restart_with_an_older_disk_puts_the_older_file_back() -> None:
 
 
 def test_an_intent_that_is_saved_late_is_reported(monkeypatch) -> None:
-    monkeypatch.setattr(disk_writer.DiskWriter, "note_urgent", lambda *_: None)
+    for method in ("note_urgent", "note_awaited"):
+        monkeypatch.setattr(disk_writer.DiskWriter, method, lambda *_: None)
     assert "has not saved" in str(Run(swarm_with()).execute().violation)
 
 

@@ -57,13 +57,16 @@ def restart(world: World, **options) -> None:
     until_ready(world)
 
 
-def choose(world: World, users: list[str], text: str, *, gateway: int = 0, status="dnd") -> None:
-    """Set intents over HTTP, and run until the last answer."""
+def choose(
+    world: World, users: list[str], text: str, *, gateway: int = 0, status="dnd", then_ms=100
+) -> None:
+    """Set intents over HTTP, and run until `then_ms` after the last answer."""
     requests = [
         world.act(G[gateway], Choose(one, Intent(status=status, text=text))) for one in users
     ]
     assert world.run_until(lambda: all(one in world.acted for one in requests), 5_000)
     assert not any(world.acted[one].refusal for one in requests)
+    world.run(then_ms)
 
 
 def shown(world: World, users: list[str]) -> list[StatusFrame]:
@@ -93,7 +96,7 @@ def test_an_intent_survives_the_loss_of_all_power_as_it_is_confirmed(seed: int) 
     world = started(seed)
     for number in range(3):
         choose(world, USERS[:20], f"text {number}", gateway=0)
-        choose(world, USERS[20:], f"text {number}", gateway=1)
+        choose(world, USERS[20:], f"text {number}", gateway=1, then_ms=0)
         world.disks.lose_power()
         restart(world)
         assert texts(world) == {f"text {number}"}

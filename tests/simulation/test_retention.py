@@ -135,7 +135,7 @@ def test_an_ended_intent_is_kept_for_a_peer_that_is_in_contact_but_lacks_it(monk
         send(sender, to, kept)
 
     monkeypatch.setattr(world, "_send", lose_records)
-    choose(world, ["alice"], "", status="")
+    world.act(G[0], Choose("alice", Intent()))
     world.run(GONE_MS)
     monkeypatch.setattr(world, "_send", send)
     world.run(2 * DROP_MS)

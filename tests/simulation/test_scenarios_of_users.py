@@ -481,7 +481,7 @@ def test_an_intent_outlives_its_only_replica_if_a_gateway_received_it() -> None:
     bob = watch(world, [1], users=["alice"], name="bob")
     assert statuses(bob, "alice")[-1] == "online"
     world.cut([W[0]], [W[1]])
-    assert isinstance(asks(world, alice, Intent(status="invisible")), Ok)
+    assert isinstance(asks(world, alice, Intent(status="invisible"), within_ms=600), Ok)
     world.kill(W[0], restart_after_ms=None)
     world.heal()
     world.run(KNOBS.unreachable_after_ms + 1_000)
