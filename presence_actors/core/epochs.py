@@ -22,11 +22,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from crdt import Row, epoch_move, epoch_resume, pack_epoch
 from crdt.hlc import stamp_wall
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.instants import WallMs
-from presence_actors.core.values import decode_intent
+from presence_actors.core.values import decode_intent, encode_value
 
 __all__ = [
     "AMENDMENT",
@@ -34,6 +36,7 @@ __all__ = [
     "attachment_of",
     "entry_epoch",
     "given_up_epoch",
+    "hidden_until",
     "intent_epoch",
     "is_given_up",
     "is_same_resume",
@@ -131,10 +134,30 @@ def shown_time(intent: Row) -> WallMs:
     return made_at(intent) if made_at(intent) >= _TIME_MIN else WallMs(stamp_wall(intent.stamp))
 
 
+def hidden_until(intent: Row, wall: WallMs) -> WallMs:
+    """Return the last moment up to `wall` at which an intent's user was invisible, or 0."""
+    value = decode_intent(intent.value)
+    end = min(value.until or wall, wall)
+    has_hidden = value.status == IntentStatus.INVISIBLE and end > made_at(intent)
+    return max(value.shown_from, end) if has_hidden else value.shown_from
+
+
 def ordered_after(new: Row, current: Row | None, *, drift_ms_max: int) -> Row | None:
-    """Return `new` with an epoch that supersedes `current`, or None if `current` holds."""
-    if current is None:
-        return new
+    """Return `new` with an epoch that supersedes `current`, or None if `current` holds.
+
+    It inherits the end of the user's last hiding, before which her entries show no time.
+    """
+    row = new if current is None else _superseding(new, current, drift_ms_max)
+    if row is None or current is None or not turn_of(current):
+        return row
+    value = decode_intent(row.value)
+    shown_from = hidden_until(current, value.amended or made_at(row))
+    if shown_from <= value.shown_from:
+        return row
+    return row._replace(value=encode_value(replace(value, shown_from=shown_from)))
+
+
+def _superseding(new: Row, current: Row, drift_ms_max: int) -> Row | None:
     if new.holder == AMENDMENT:
         return new if new.epoch >= current.epoch and made_at(new) >= made_at(current) else None
     value = decode_intent(new.value)

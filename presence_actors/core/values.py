@@ -166,6 +166,12 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: activities of that time (`rules.completed`). Encoded only if set.
     incomplete_at: WallMs | None = None
 
+    def not_before(self, shown_from: int) -> Goodbye:
+        """Return the goodbye, without its time and reason if they are from before `shown_from`."""
+        if self.last_seen is None or self.last_seen >= shown_from:
+            return self
+        return msgspec.structs.replace(self, last_seen=None, reason=None)
+
 
 class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A user's intent. Unset strings are empty."""
@@ -183,6 +189,8 @@ class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     amended: WallMs | None = None
     #: When the text and the emoji of an invisible user expire by themselves. Encoded only if set.
     text_until: WallMs | None = None
+    #: When the user last stopped being invisible, before this intent. Encoded only if set.
+    shown_from: WallMs = WallMs(0)
 
 
 class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -218,6 +226,7 @@ _LONG_END: Final = bytes([0x91 + EndValue.__struct_fields__.index("stays_visible
 _NO_PROFILE: Final[Meta] = {}
 _END: Final = msgspec.msgpack.Decoder(EndValue)
 _INTENT: Final = msgspec.msgpack.Decoder(IntentValue)
+_INTENT_FIELDS_MIN: Final = IntentValue.__struct_fields__.index("amended")
 _LAST_SEEN: Final = msgspec.msgpack.Decoder(LastSeenValue)
 _NOTIFIED: Final = msgspec.msgpack.Decoder(NotifiedValue)
 
@@ -240,7 +249,8 @@ def encode_value(
         fields = fields[: -1 if value.zones else -2]
     elif isinstance(value, IntentValue):
         fields = (*fields[:4], goodbye_fields(value.instead), *fields[5:])
-        fields = fields[: 8 if value.text_until else 7 if value.amended else 6]
+        while len(fields) > _INTENT_FIELDS_MIN and not fields[-1]:
+            fields = fields[:-1]
     return _ENCODER.encode(fields)
 
 

@@ -1,5 +1,7 @@
 """The content of the record files in `records-v*`. Never change it: later versions add to it."""
 
+from msgspec.msgpack import encode
+
 from crdt import LWWMap, Row, VersionVector
 from presence_actors.core.replica.records.erasure import receipt
 from presence_actors.core.shared import rules, triggers
@@ -129,6 +131,19 @@ CHANGES_WITH_TIMES = [
         KEY,
         [
             record("007", "intent", AT + 1, AMENDED),
+            _LIFTED._replace(stamp=(AT << 16) + 2, origin=W0, value=encode([None, None, AT + 5])),
+        ],
+        VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+#: The same version with the ends of hidings, and with a text that expires by itself.
+HIDDEN_AGAIN = IntentValue("invisible", "lunch", "", None, text_until=AT + 9, shown_from=AT - 5)
+CHANGES_WITH_HIDINGS = [
+    ShardChanges(
+        KEY,
+        [
+            record("007", "intent", AT + 1, HIDDEN_AGAIN),
             _LIFTED._replace(stamp=(AT << 16) + 2, origin=W0),
         ],
         VersionVector({W0: (AT << 16) + 2}),

@@ -50,6 +50,7 @@ _SICK: Final = "tests/simulation/test_sick_machine.py"
 _REPEATS: Final = "tests/simulation/test_repeated_commands.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
 _WEBHOOKS: Final = "tests/simulation/test_notifications.py"
+_TIMES: Final = "tests/simulation/test_times_after_hiding.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -1800,6 +1801,54 @@ MUTANTS: Final = (
         "",
         "tests/unit/core/replica/gateways/test_liveness.py",
         "only_a_beat_ends_a_lapse",
+    ),
+    Mutant(
+        "show since when a hidden user was there",
+        "presence_actors/core/gateway/sessions/session.py",
+        "self.forgotten_at + 1, shown_from))",
+        "self.forgotten_at + 1))",
+        _TIMES,
+        "wherever_she_resumes",
+    ),
+    Mutant(
+        "forget the end of a hiding with the next intent",
+        "presence_actors/core/epochs.py",
+        "if shown_from <= value.shown_from:",
+        "if True:",
+        _TIMES,
+        "wherever_she_resumes",
+    ),
+    Mutant(
+        "let an unsure entry show the time of a hiding",
+        "presence_actors/core/replica/writer.py",
+        "value=_not_dated_back(row.value, stored.value)",
+        "value=row.value",
+        _TIMES,
+        "lacks_her_records",
+    ),
+    Mutant(
+        "record a last seen from the time of a hiding",
+        "presence_actors/core/replica/records/user_records.py",
+        "is_invisible or at < hidden_until(intent, wall)",
+        "is_invisible",
+        _TIMES,
+        "lost_while_hidden",
+    ),
+    Mutant(
+        "let a second block show a time of the first",
+        "presence_actors/core/shared/rules.py",
+        "goodbye_in(new).not_before(at)",
+        "goodbye_in(new)",
+        _TIMES,
+        "no_last_seen",
+    ),
+    Mutant(
+        "send a room's true times after a block",
+        "presence_actors/core/gateway/topics/publishing.py",
+        "if self._topics.lifted:",
+        "if False:",
+        _TIMES,
+        "never_left",
     ),
     Mutant(
         "keep guessing the time from late messages",

@@ -379,7 +379,8 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         if hides and is_synced and not stays_visible(row):
             # The choice may be outdated, so the entry stays. But it shows nothing new.
             return row._replace(status=stored.status, value=stored.value)
-        return row._replace(status=with_intent_of(row.status, (row if hides else stored).status))
+        status = with_intent_of(row.status, (row if hides else stored).status)
+        return row._replace(status=status, value=_not_dated_back(row.value, stored.value))
     end = decode_end(row.value)
     if not end.unsure:
         return row
@@ -387,3 +388,10 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         return None
     end = msgspec.structs.replace(end, unsure=False, stays_visible=stays_visible(stored))
     return row._replace(value=encode_value(end))
+
+
+def _not_dated_back(unsure: bytes, stored: bytes) -> bytes:
+    """Return an unsure entry with no earlier times than the stored one, which may hide some."""
+    new, old = decode_entry(unsure), decode_entry(stored)
+    since, profile_at = max(new.since, old.since), max(new.profile_at, old.profile_at)
+    return encode_value(msgspec.structs.replace(new, since=since, profile_at=profile_at))

@@ -23,7 +23,8 @@ kind                   in the topic of    meaning
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
 one to the epoch that it has seen. So off never undoes an on that is newer than the one it knew of.
-The time of switching off is in the value, where only a repeated command looks for it.
+The value of a switch that is off has the time of the last such command, for a repeated one, and
+the time at which it stopped hiding. Watchers get no time from before that.
 
 The epoch of a revocation is its time, so it only grows. Every gateway receives all revocations.
 
@@ -114,6 +115,7 @@ __all__ = [
     "is_revocation",
     "is_rule",
     "is_trigger",
+    "lifted_at",
     "made_by",
     "marker_in",
     "marker_row",
@@ -156,6 +158,8 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class _OffValue(_Value, frozen=True, array_like=True, gc=False):
     #: When the switch was switched off. Files of the first releases lack it.
     at: WallMs = WallMs(0)
+    #: When it was last on, or 0 if that is unknown. Further commands leave this as it is.
+    lifted_at: WallMs = WallMs(0)
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
@@ -225,7 +229,15 @@ def switched_off(key: Key, wall: WallMs, current: Row | None) -> Row:
     Without `current`, it only stops the repeat of an earlier command that has yet to switch on.
     """
     epoch = _NEVER_ON if current is None else current.epoch | 1
-    return Row(key, Stamp(0), Origin(""), epoch, 1, "", _ENCODER.encode(_OffValue(at=wall)))
+    value = _OffValue(at=wall, lifted_at=wall if is_on(current) else lifted_at(current))
+    return Row(key, Stamp(0), Origin(""), epoch, 1, "", _ENCODER.encode(value))
+
+
+def lifted_at(switch: Row | None) -> WallMs:
+    """Return when a switch that is off stopped hiding, or else 0."""
+    if switch is None or is_on(switch):
+        return WallMs(0)
+    return _OFF_DECODER.decode(switch.value).lifted_at
 
 
 def is_on(switch: Row | None) -> bool:
@@ -273,7 +285,7 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
     """Return the record to write for a new rule, or None if `current` holds.
 
     Switching on always succeeds. A repeated block keeps its first goodbye; otherwise the watcher
-    would learn whether the user has been online since.
+    would learn whether the user has been online since. A second block shows no time of the first.
     """
     if current is None:
         return new
@@ -282,6 +294,8 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
     if new.holder == FOR_ALL or not is_on(new):
         return new if new.epoch > current.epoch else None
     value = current.value if is_on(current) else new.value
+    if new.key[2].startswith(HIDES) and (at := lifted_at(current)):
+        value = switched_on(new.key, at, goodbye_in(new).not_before(at)).value
     return new._replace(epoch=max(new.epoch, (current.epoch | 1) + 1), value=value)
 
 

@@ -25,12 +25,13 @@ from typing import Final
 import msgspec
 
 from crdt import Row
+from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.entries import Activities, EntryStatus, IntentStatus, Meta
 from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ACTIVITIES_SHOWN_MAX
-from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, activities_in, is_on
+from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, activities_in, is_on, lifted_at
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -174,10 +175,9 @@ def goodbye_of(entries: Iterable[Row], durable: Iterable[Row], wall: WallMs) -> 
 
 
 def as_shared(goodbye: Goodbye, durable: Iterable[Row]) -> Goodbye:
-    """Return a goodbye without its time and reason, if the user keeps last seen private."""
-    if any(row.key[2] == LAST_SEEN_PRIVATE and is_on(row) for row in durable):
-        return msgspec.structs.replace(goodbye, last_seen=None, reason=None)
-    return goodbye
+    """Return a goodbye without its time and reason, if the user has kept those private since."""
+    private = next((row for row in durable if row.key[2] == LAST_SEEN_PRIVATE), None)
+    return goodbye.not_before(WALL_MS_MAX if is_on(private) else lifted_at(private))
 
 
 def _gone(records: list[Row], intent: IntentValue) -> Goodbye:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import CrdtError, epoch_resume
 from presence_actors.core.epochs import (
@@ -17,6 +18,7 @@ from presence_actors.core.epochs import (
     turn_of,
 )
 from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.values import decode_intent, encode_value
 from tests.unit.core.builders import intent
 
 # The epoch of an entry, which decides which holder owns its key.
@@ -98,6 +100,9 @@ CASES = {
 @pytest.mark.parametrize(("current", "new", "turn"), CASES.values(), ids=CASES)
 def test_the_order_of_two_intents(current, new, turn):
     expected = None if turn is None else new._replace(epoch=intent_epoch(turn, made_at(new)))
+    if expected and current and decode_intent(current.value).status == "invisible":
+        ending = replace(decode_intent(new.value), shown_from=made_at(new))
+        expected = expected._replace(value=encode_value(ending))
     assert ordered_after(new, current, drift_ms_max=50) == expected
 
 

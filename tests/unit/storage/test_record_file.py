@@ -18,6 +18,7 @@ from presence_actors.core.shared.rules import (
     completed,
     goodbye_in,
     is_on,
+    lifted_at,
 )
 from presence_actors.core.shared.triggers import (
     absence_in,
@@ -44,11 +45,13 @@ from tests.golden.records import (
     CHANGES_IN_ZONES,
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
+    CHANGES_WITH_HIDINGS,
     CHANGES_WITH_PROGRESS,
     CHANGES_WITH_TIMES,
     CHANGES_WITH_TRIGGERS,
     CHANGES_WITH_VERSIONS,
     G0,
+    HIDDEN_AGAIN,
     KEY,
     OTHER_KEY,
     PUSH,
@@ -132,6 +135,14 @@ def test_a_file_with_the_times_for_repeats_opens_for_ever(tmp_path: Path) -> Non
     assert [shard] == CHANGES_WITH_TIMES
     assert (decode_intent(intent.value).amended, changed_at(lifted)) == (AT + 5, AT + 5)
     assert changed_at(RULES[1]) == AT
+
+
+def test_a_file_with_the_ends_of_hidings_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "hidings.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    intent, lifted = shard.records
+    assert [shard] == CHANGES_WITH_HIDINGS
+    assert (decode_intent(intent.value), lifted_at(lifted)) == (HIDDEN_AGAIN, AT + 5)
 
 
 def test_a_file_with_triggers_opens_for_ever(tmp_path: Path) -> None:

@@ -64,7 +64,7 @@ class Watchers:
         if not self._by_user[topic]:
             del self._by_user[topic]
         self._release(connection.id)
-        self._gateway.subscriptions.blocks.pop(connection.id, None)
+        self._gateway.subscriptions.set_blocks(connection.id, NO_BLOCKS, (), ())
         if connection.identity.user:
             self._gateway.subscriptions.unpin(topic)
 

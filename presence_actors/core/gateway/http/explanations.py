@@ -61,7 +61,7 @@ class Explanations:
             decisions.append((StatusRule.NOT_SYNCED, ()))
         else:
             shown = gateway.subscriptions.reporter.status(
-                view, blocks.hidden, on_rule=lambda rule, rows: decisions.append((rule, rows))
+                view, blocks, on_rule=lambda rule, rows: decisions.append((rule, rows))
             )
         ((rule, deciding),) = decisions
         live = [row for row in view.rows[PRESENCE].values() if row.live]

@@ -20,6 +20,7 @@ from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.access.quotas import account_of
 from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.core.gateway.state import GatewayState
+from presence_actors.core.gateway.topics.lifted_blocks import redated_entries
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.gateway.topics.schedule import TOPIC_WORK
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, TopicView
@@ -183,7 +184,7 @@ class Queries:
             statuses = [StatusFrame(user=user, status=UserStatus.UNKNOWN) for user in event.users]
         else:
             topics = [self._answer_topic(view, event, blocks) for view in rooms]
-            statuses = [subscriptions.reporter.status(view, blocks.hidden) for view in users]
+            statuses = [subscriptions.reporter.status(view, blocks) for view in users]
         marked = [*map(subscriptions.reporter.marked, statuses)]
         # Gateways differ in the time of a mark, so the cursor has only its presence.
         doubt = [Doubt()] if marked != statuses else []
@@ -274,7 +275,7 @@ class Queries:
         if diff is not None and len(diff.updates) + len(diff.leaves) <= event.limit:
             return msgspec.structs.replace(
                 answer,
-                entries=diff.updates,
+                entries=redated_entries(diff.updates, blocks.lifted),
                 leaves=diff.leaves,
                 resumed=True,
                 check=checksum_of(entry.ref for entry in view.visible_entries(hidden)),
@@ -286,7 +287,7 @@ class Queries:
         refs = {entry.ref for entry in entries[: event.limit]}
         return msgspec.structs.replace(
             answer,
-            entries=entries[: event.limit],
+            entries=redated_entries(entries[: event.limit], blocks.lifted),
             unreachable=[ref for ref in frame.unreachable if ref in refs],
             next=entries[event.limit - 1].ref if len(entries) > event.limit else None,
         )

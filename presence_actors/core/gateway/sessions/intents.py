@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from crdt import Key, Origin, Row, Stamp
 from presence_actors.core.entries import IntentStatus
-from presence_actors.core.epochs import AMENDMENT, intent_epoch, made_at, ordered_after
+from presence_actors.core.epochs import (
+    AMENDMENT,
+    hidden_until,
+    intent_epoch,
+    made_at,
+    ordered_after,
+)
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
@@ -64,6 +70,13 @@ class Intents:
     def status(self, topic: Topic, user: UserId) -> IntentStatus:
         """Return the status that the user has chosen, as far as this gateway knows."""
         return IntentStatus(self.own(topic, user).status)
+
+    def shown_from(self, topic: Topic, user: UserId) -> WallMs:
+        """Return when the user stopped being invisible; 0 if she never was, or still is."""
+        current, wall = self._current(topic, user), self._context.now.wall
+        if current is None or intent_of([current], wall).status == IntentStatus.INVISIBLE:
+            return WallMs(0)
+        return hidden_until(current, wall)
 
     def own(self, topic: Topic, user: UserId) -> OwnIntent:
         """Return the intent as its user sees it, as far as this gateway knows."""

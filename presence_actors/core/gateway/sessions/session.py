@@ -253,6 +253,7 @@ class Session:
         "restated",
         "resume",
         "session",
+        "shown_from",
         "signed",
         "since",
         "state",
@@ -290,6 +291,8 @@ class Session:
         self.since = since
         #: The time of the user's marker when the session began, or 0 without one.
         self.forgotten_at = 0
+        #: When the user stopped being invisible. An earlier time would show when she really came.
+        self.shown_from = WallMs(0)
         self.state = State.OPENING
         self.connection: ConnectionId | None = None
         #: When the last frame of the previous connection arrived.
@@ -444,7 +447,8 @@ class Session:
     def row(self, topic: Topic, holder: NodeId) -> Row:
         """Return the entry as an unstamped row."""
         entry = self.entries[topic]
-        since = WallMs(max(entry.since, self.forgotten_at + 1))
+        shown_from = WallMs(0) if entry.stays_visible else self.shown_from
+        since = WallMs(max(entry.since, self.forgotten_at + 1, shown_from))
         is_vacant = self.family is not None and self.state is State.GRACE and topic == self.topic
         meta = VACANT if is_vacant else entry.meta
         posted = self.posted if topic == self.topic else None
@@ -455,7 +459,7 @@ class Session:
             self.ephemeral,
             profile=entry.profile,
             posted=posted,
-            profile_at=entry.profile_at,
+            profile_at=entry.profile_at and max(entry.profile_at, shown_from),
             stays_visible=entry.stays_visible,
         )
         if self.overdue is not None:
@@ -500,7 +504,7 @@ class Session:
     def heard_at(self, now: Now) -> WallMs:
         """Return the time of the last frame or request, for a session without a connection."""
         at = self.posted or now.wall - (now.instant - self.last_frame_at)
-        return WallMs(max(at, self.forgotten_at + 1))
+        return WallMs(max(at, self.forgotten_at + 1, self.shown_from))
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
         """Return a tombstone for an entry that the session keeps, and may write again."""

@@ -83,6 +83,8 @@ class Publisher:
         frames = self._tick_masked(view) if view.subscribers.masks else [*self._tick_room(view)]
         if view.resumed.unconfirmed and view.published.view and view.published.view.silent:
             frames += confirmations(view, self._topics.confirming)
+        if self._topics.lifted:
+            return [own for frame in frames for own in self._topics.lifted.split(frame)]
         return frames
 
     def _tick_masked(self, view: RoomView) -> list[Deliver]:

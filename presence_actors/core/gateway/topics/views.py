@@ -24,6 +24,7 @@ from presence_actors.core.shared.rules import (
     goodbye_in,
     is_activity,
     is_on,
+    lifted_at,
     may_show,
 )
 from presence_actors.core.values import Goodbye
@@ -56,6 +57,12 @@ class Blocks(NamedTuple):
     changed_at: int
     #: Differs after each change, and is equal at all gateways.
     version: int
+    #: {user who is hidden no more: since when}; see `lifted_blocks`.
+    lifted: Mapping[str, WallMs]
+
+    def concern(self, user: str) -> bool:
+        """Return whether the watcher may see another status of a user than others do."""
+        return user in self.hidden or user in self.lifted
 
     def may_resume(self, cursor: VersionVector) -> bool:
         """Return whether a client with this cursor has seen the effect of all changes.
@@ -66,13 +73,13 @@ class Blocks(NamedTuple):
         return not self.changed_at or complete_until(cursor) > self.changed_at + _SPREAD_MS
 
 
-NO_BLOCKS: Final = Blocks({}, 0, 0)
+NO_BLOCKS: Final = Blocks({}, 0, 0, {})
 
 
 class _SortedRecords:
     """Sorts a user's records by their use, so that a change need not decode thousands of them."""
 
-    __slots__ = ("changed_at", "epochs", "hidden", "hidden_from", "shown")
+    __slots__ = ("changed_at", "epochs", "hidden", "hidden_from", "lifted", "shown")
 
     def __init__(self, records: Iterable[Row]) -> None:
         #: The records that her status depends on.
@@ -82,6 +89,7 @@ class _SortedRecords:
         self.hidden: dict[str, Goodbye] = {}
         self.epochs: dict[str, int] = {}
         self.changed_at: dict[str, int] = {}
+        self.lifted: dict[str, WallMs] = {}
         for row in records:
             self.put(row.key[2], row)
 
@@ -92,10 +100,13 @@ class _SortedRecords:
             self.hidden.pop(name, None)
             self.epochs.pop(name, None)
             self.changed_at.pop(name, None)
+            self.lifted.pop(name, None)
             if row is not None:
                 self.changed_at[name] = stamp_wall(row.stamp)
                 if is_on(row) and row.key[1] not in SERVICE_USERS:
                     self.hidden[name], self.epochs[name] = goodbye_in(row), row.epoch
+                elif at := lifted_at(row):
+                    self.lifted[name] = at
         elif kind.startswith(HIDDEN_FROM):
             self.hidden_from.pop(name, None)
             if row is not None and is_on(row):
@@ -109,7 +120,8 @@ class _SortedRecords:
         """Return the present blocks. Later changes leave the result as it is."""
         if not self.changed_at:
             return NO_BLOCKS
-        return Blocks(self.hidden.copy(), max(self.changed_at.values()), sum(self.epochs.values()))
+        changed_at, version = max(self.changed_at.values()), sum(self.epochs.values())
+        return Blocks(self.hidden.copy(), changed_at, version, self.lifted.copy())
 
 
 _USER: Final = "user:"

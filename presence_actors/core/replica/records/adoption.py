@@ -26,10 +26,13 @@ from presence_actors.core.epochs import intent_epoch, made_at, turn_of
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX, ENDED_ORIGINS_MAX, GOSSIP_LISTED_MAX
-from presence_actors.core.replica.records.user_records import last_seen_record, reasserted
+from presence_actors.core.replica.records.user_records import (
+    hides_time,
+    last_seen_record,
+    reasserted,
+)
 from presence_actors.core.replica.webhooks.user_rows import DISPUTED
 from presence_actors.core.shared.rules import STATE_BITS, Markers, generation_of, is_rule
-from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.stored import Restored, SessionNote, Sessions, StoredShard
 from presence_actors.core.values import (
     FOR_ALL,
@@ -226,7 +229,7 @@ def last_seen_records(stored: StoredShard) -> list[Row]:
         if holder == FOR_ALL and stored.records.keys[place][2] == INTENT_KEY:
             row = stored.records.row(place)
             at = times.get(row.key[:2], WallMs(0))
-            if intent_of([row], at).status == IntentStatus.INVISIBLE:
+            if hides_time(row, at, at):
                 times.pop(row.key[:2], None)
     # A generation outlives its marker.
     for place in np.flatnonzero(stored.records.epochs >= intent_epoch(1, 0)).tolist():

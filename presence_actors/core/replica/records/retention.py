@@ -19,7 +19,7 @@ from typing import Final
 from crdt import Key, LWWMap, Row, Stamp, VersionVector, epoch_resume
 from crdt.hlc import stamp_wall
 from presence_actors.config import FOREVER_MS, Knobs
-from presence_actors.core.epochs import made_at, turn_of
+from presence_actors.core.epochs import hidden_until, made_at, turn_of
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import REPEAT_MS_MAX
@@ -44,7 +44,6 @@ _STEP_ROWS: Final = 100
 _PASSES_PER_HORIZON: Final = 4
 _SLOW_PASS_MS: Final = 6 * 3_600_000
 _NOTHING_SEEN: Final = VersionVector()
-_EMPTY_INTENT: Final = encode_value(IntentValue("", "", "", None))
 
 
 class Retention:
@@ -99,9 +98,10 @@ class Retention:
     def emptied(self, records: Iterable[Row]) -> list[Row]:
         """Return what to write over the expired intents that have a turn."""
         return [
-            row._replace(value=_EMPTY_INTENT)
+            row._replace(value=empty)
             for row in filter(_has_turn, records)
-            if row.value != _EMPTY_INTENT and self._has_expired(row, self._settled_at)
+            if self._has_expired(row, self._settled_at)
+            and (empty := _emptied(row, self._settled_at)) != row.value
         ]
 
     def admit(self, records: Iterable[Row], now: Now) -> list[Row]:
@@ -151,6 +151,12 @@ def records_to_restore(
         left_out += len(outdated)
     greatest = {row.key: row for row in sorted(rows, key=lambda row: row.epoch)}
     return list(greatest.values()), left_out
+
+
+def _emptied(intent: Row, wall: WallMs) -> bytes:
+    """Return an intent with only the end of the last hiding, which a session may outlast."""
+    shown_from = hidden_until(intent, wall)
+    return encode_value(IntentValue("", "", "", None, shown_from=shown_from))
 
 
 def _has_turn(record: Row) -> bool:

@@ -10,7 +10,7 @@ import msgspec
 from crdt import Key, LWWMap, Origin, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.entries import IntentStatus
-from presence_actors.core.epochs import intent_epoch, made_at, ordered_after, turn_of
+from presence_actors.core.epochs import hidden_until, intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HANDOVER_ROWS_MAX
 from presence_actors.core.shared.rules import Markers, is_rule, rule_over
@@ -29,6 +29,7 @@ from presence_actors.core.values import (
 
 __all__ = [
     "InvisibleIntents",
+    "hides_time",
     "intent_records",
     "intents_to_repeat",
     "last_seen_record",
@@ -126,6 +127,14 @@ def _is_invisible(durable: LWWMap, topic: str, user: str, wall: WallMs) -> bool:
     return intent_of(_status_records(durable, topic, user), wall).status == IntentStatus.INVISIBLE
 
 
+def hides_time(intent: Row | None, at: WallMs, wall: WallMs) -> bool:
+    """Return whether a user with this intent is invisible at `wall`, or was so after `at`."""
+    if intent is None or not turn_of(intent):
+        return False
+    is_invisible = intent_of([intent], wall).status == IntentStatus.INVISIBLE
+    return is_invisible or at < hidden_until(intent, wall)
+
+
 def records_of_last_seen(
     durable: LWWMap,
     ended: Iterable[tuple[Row, WallMs]],
@@ -134,8 +143,8 @@ def records_of_last_seen(
     """Return the unstamped last-seen records for devices that left.
 
     Every device counts, because another replica may be ending the user's other devices
-    concurrently. Invisible users are skipped. Otherwise the record would reveal their presence once
-    the intent ends. Ephemeral sessions are skipped too.
+    concurrently. A user who has been invisible since the last contact is skipped. Otherwise the
+    record would reveal her presence once the intent ends. Ephemeral sessions are skipped too.
 
     Args:
         durable: The durable map.
@@ -150,7 +159,7 @@ def records_of_last_seen(
             times[topic, user] = max(last, times.get((topic, user), last))
     records: list[Row] = []
     for (topic, user), (at, reason) in times.items():
-        if _is_invisible(durable, topic, user, wall):
+        if hides_time(durable.get((topic, user, INTENT_KEY)), at, wall):
             continue
         stored = durable.get((topic, user, LAST_SEEN_KEY))
         if stored is None or decode_last_seen(stored.value).at < at:

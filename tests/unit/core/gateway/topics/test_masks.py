@@ -65,7 +65,8 @@ def test_a_frame_about_a_hidden_user_reaches_only_the_others() -> None:
     stage.commands(LIFT)
     (diff,) = told(stage.last, eve)
     assert [one.key for one in diff.joins] == ["ann"]
-    assert [one.connections for one in changes(stage, clients["ann"])] == [[eve, other]]
+    assert [one.connections for one in changes(stage, clients["ann"])] == [[other], [eve]]
+    assert [one.connections for one in changes(stage, clients["bob"])] == [[eve, other]]
 
 
 def test_watchers_with_different_blocks_share_a_frame_about_another_user() -> None:
