@@ -73,6 +73,8 @@ class ShardStore:
         self._taken_origins: set[str] = set()
         #: {bare origin: when it was last active, according to the sender of its first rows}.
         self._bare: dict[Origin, Instant] = {}
+        #: {origin: until when it stays in the durable vector, even without a record}.
+        self._kept: dict[Origin, int] = {}
         #: Bare origins for which that sender had no component either.
         self._undated: set[Origin] = set()
         #: No origin is beyond the horizon before this instant, while there are this many origins.
@@ -254,11 +256,13 @@ class ShardStore:
         presence, durable = self.vectors
         self._all_trusted = (0, 0)
         over = self._horizon.over_at(now.wall)
+        self._kept = {origin: at for origin, at in self._kept.items() if at > now.instant}
         self.durable.columns.forget_origins(
             [
                 origin
                 for origin, stamp in durable.pairs()
                 if origin not in presence
+                and origin not in self._kept
                 and stamp <= over
                 and (
                     self._has_ended(origin, presence)
@@ -269,6 +273,14 @@ class ShardStore:
         )
         self.track_only(peers)
         return gone, dropped >= DROPPED_ROWS_MAX
+
+    def keep_origins(self, dropped: Iterable[Row], now: Now) -> None:
+        """Keep the origins of expired records in the vector, until peers have dropped these too.
+
+        Otherwise each replica would get an origin's last record back from the other, for ever.
+        """
+        until = now.instant + self._horizon.horizon_ms
+        self._kept.update((row.origin, until) for row in dropped)
 
     def track_only(self, peers: Iterable[NodeId]) -> None:
         """Stop measuring the silence of origins that are neither peers nor in the vector."""

@@ -142,7 +142,9 @@ class DurableRecords:
         retention, is_void, now = self.retention, self.erasure.is_void, self._context.now
         retention.note_contact(now, is_whole=is_in_contact)
         if visited := retention.take_step(now):
-            self.erasure.drop([r for r in visited if is_void(r, now) or retention.may_drop(r)])
+            expired = [row for row in visited if is_void(row, now) or retention.may_drop(row)]
+            self.erasure.drop(expired)
+            self._context.store.keep_origins(expired, now)
         return visited
 
     def drop_ended(self) -> None:
