@@ -164,7 +164,7 @@ def read_backup(path: Path) -> list[StoredShard]:
 
 
 def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Counter[Restored]:
-    """Add records to a cluster, and return how many had each outcome. Safe to repeat.
+    """Add records to a cluster, and count each outcome once they are saved. Safe to repeat.
 
     Args:
         cluster: The running cluster.
@@ -172,7 +172,7 @@ def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Co
         replace: Whether these records supersede newer ones.
 
     Raises:
-        Unavailable: A shard has no synced replica. Other shards may have been restored.
+        Unavailable: A shard has no synced replica, or cannot save. Others may have been restored.
     """
     shards = _Shards(cluster)
     records, outdated = records_to_restore(
@@ -185,6 +185,8 @@ def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Co
     for some in (filter(is_marker, records), filterfalse(is_marker, records)):
         for shard, rows in batches_by_shard(some, shards=cluster.config.shards):
             outcomes = shards.ask(shard, "restore", rows, replace)
+            if isinstance(outcomes, str):
+                raise Unavailable(what=outcomes, where=f"cluster {cluster.config.zone}")
             counts.update(outcomes if _counts(rows[0], shard) else ())
     return counts
 

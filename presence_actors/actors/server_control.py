@@ -10,6 +10,7 @@ import logging
 import os
 import socket
 from collections.abc import AsyncIterator, Iterator, Mapping
+from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,7 +39,7 @@ _METHODS: Final[dict[str, tuple[Any, Any]]] = {
         tuple[ShardId, NodeId | None, SavedUpTo],
         tuple[NodeId, ShardChanges, SavedUpTo] | None,
     ),
-    "restore": (tuple[ShardId, list[Row], bool], dict[Restored, int] | None),
+    "restore": (tuple[ShardId, list[Row], bool], dict[Restored, int] | str | None),
 }
 
 
@@ -79,7 +80,8 @@ async def answering_calls(folder: Path, seats: Mapping[Seat, object]) -> AsyncIt
         with contextlib.closing(writer), contextlib.suppress(OSError, msgspec.DecodeError):
             seat, method, raw = _decode(await reader.read(), tuple[Seat, str, msgspec.Raw])
             arguments = _decode(raw, _METHODS[method][0])
-            writer.write(_encode(getattr(seats[seat], method)(*arguments)))
+            result = getattr(seats[seat], method)(*arguments)
+            writer.write(_encode(await result if isawaitable(result) else result))
 
     path = folder / _SOCKET
     with contextlib.ExitStack() as stack:

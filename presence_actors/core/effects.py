@@ -12,7 +12,7 @@ from presence_actors.core.commands import Privacy
 from presence_actors.core.explanation import Standing
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import PeerMessage, Said
+from presence_actors.core.messages import PeerMessage, Said, Verdict
 from presence_actors.core.online import Occupant, Sources
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.core.vocabulary import (
@@ -30,6 +30,7 @@ __all__ = [
     "Answer",
     "CloseClient",
     "CommandResult",
+    "Confirmed",
     "Deliver",
     "Dial",
     "Discard",
@@ -142,6 +143,12 @@ class RestoreResult(msgspec.Struct, frozen=True, tag=True):
     counts: dict[Restored, int] | None
 
 
+class Confirmed(msgspec.Struct, frozen=True, tag=True):
+    """Answers `ConfirmRequested`."""
+
+    verdict: Verdict
+
+
 # --- gateway ------------------------------------------------------------------------------------
 
 
@@ -246,8 +253,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     ended: bool | None = None
 
 
-ReplicaEffect = Send | Report | Notify | NotifyGone
-WorkerEffect = Send | Report | Dial | Notify | NotifyGone | Save | Discard | RestoreResult
+ReplicaEffect = Send | Report | Notify | NotifyGone | Confirmed
+WorkerEffect = ReplicaEffect | Dial | Save | Discard | RestoreResult
 GatewayEffect = (
     Send
     | Deliver

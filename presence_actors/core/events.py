@@ -42,6 +42,7 @@ __all__ = [
     "ClientSent",
     "ClientTurnedAway",
     "ClusterChanged",
+    "ConfirmRequested",
     "DeadlineReached",
     "DiskEvent",
     "DiskRead",
@@ -60,6 +61,7 @@ __all__ = [
     "QueryReceived",
     "RefusalSent",
     "ReplicaEvent",
+    "RestoreEvent",
     "RestoreRequested",
     "SaveAnswered",
     "ShedRequested",
@@ -154,6 +156,13 @@ class RestoreRequested(msgspec.Struct, frozen=True, tag=True):
     records: list[Row]
     #: Whether these records supersede newer ones.
     replace: bool = False
+
+
+class ConfirmRequested(msgspec.Struct, frozen=True, tag=True):
+    """An operator waits until a replica's records so far are saved. Answered by `Confirmed`."""
+
+    shard: ShardId
+    request: RequestId
 
 
 # --- gateway ------------------------------------------------------------------------------------
@@ -363,7 +372,8 @@ class DrainCancelled(msgspec.Struct, frozen=True, tag=True):
 
 ReplicaEvent = MessagesReceived | ClusterChanged | NoticeAnswered | DeadlineReached
 DiskEvent = DiskRead | SaveAnswered | FlushRequested | OpenRequested
-WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreRequested
+RestoreEvent = RestoreRequested | ConfirmRequested
+WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreEvent
 GatewayEvent = (
     ClientConnected
     | GuestConnected

@@ -1,6 +1,7 @@
 """Hosts a worker: the replicas of several shards."""
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -19,6 +20,7 @@ from presence_actors.actors.takeover_reports import (
     ZoneState,
 )
 from presence_actors.core.effects import (
+    Confirmed,
     Dial,
     Discard,
     Notify,
@@ -30,14 +32,16 @@ from presence_actors.core.effects import (
     WorkerEffect,
 )
 from presence_actors.core.events import (
+    ConfirmRequested,
     DeadlineReached,
     FlushRequested,
     OpenRequested,
     RestoreRequested,
     WorkerEvent,
 )
-from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of
+from presence_actors.core.ids import NodeId, NodeName, RequestId, ShardId, name_of
 from presence_actors.core.limits import SAVED_ROWS_MAX
+from presence_actors.core.messages import Verdict
 from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
@@ -122,6 +126,8 @@ class HostedWorker(HostedSeat):
         #: Set by `stop`, until the last save has been answered.
         self._owes_save = False
         self._restored = RestoreResult(None)
+        self._requests = itertools.count()
+        self._verdicts: dict[RequestId, asyncio.Future[Verdict]] = {}
 
     async def start(self) -> None:
         """Lock the worker's file, and listen for peers."""
@@ -236,15 +242,23 @@ class HostedWorker(HostedSeat):
         part = changes_since(replica, key, saved, limit=SAVED_ROWS_MAX, with_sessions=True)
         return replica.node, *part
 
-    def restore(
+    async def restore(
         self,
         shard: ShardId,
         records: list[Row],
         replace: bool,  # noqa: FBT001  # `Cluster.ask` passes it positionally
-    ) -> dict[Restored, int] | None:
-        """Restore records, and return the counts; None without a synced replica of the shard."""
+    ) -> dict[Restored, int] | str | None:
+        """Restore records, and return the counts once they are saved, or else why they are not.
+
+        Return None without a synced replica of the shard.
+        """
         self._host.post(RestoreRequested(shard, records, replace))
-        return self._restored.counts
+        if (counts := self._restored.counts) is None:
+            return None
+        request = RequestId(next(self._requests))
+        verdict = self._verdicts[request] = asyncio.get_running_loop().create_future()
+        self._host.post(ConfirmRequested(shard, request))
+        return (await verdict).message or counts
 
     def _with_disk(self, inspection: Inspection) -> Inspection:
         disk = None if self._disk is None else self._disk.inspect()
@@ -290,5 +304,8 @@ class HostedWorker(HostedSeat):
                 self._disk.carry_out(effect)
             case RestoreResult():
                 self._restored = effect
+            case Confirmed(verdict=verdict):
+                if not (waiting := self._verdicts.pop(verdict.request)).done():
+                    waiting.set_result(verdict)
             case Notify() | NotifyGone() | Save() | Discard():
                 pass

@@ -34,7 +34,10 @@ _COPIES: Final = 2
 #: By then a disk that hangs counts as failing, so only a transfer that never ends takes this long.
 _WAIT_MS_MAX: Final = 2 * SAVE_SLOW_MS
 _MAY_HOLD: Final = "It is in force, but a restart may lose it: repeat the call"
-_NO_DISK: Final = f"the write is not saved: every disk for it is full or failing. {_MAY_HOLD}"
+_NO_DISK: Final = (
+    f"the write is not saved: every disk for it is full or failing. {_MAY_HOLD} "
+    "(see CHANGELOG.md#wait-for-the-disk)"
+)
 _TOO_SLOW: Final = f"the write is not saved twice yet: a replica is far behind. {_MAY_HOLD}"
 
 

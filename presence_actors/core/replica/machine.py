@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from crdt import KeyHasher, LWWMap, Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.effects import ReplicaEffect, Send
+from presence_actors.core.effects import Confirmed, ReplicaEffect, Send
 from presence_actors.core.epochs import attachment_of
 from presence_actors.core.events import (
     ClusterChanged,
@@ -38,7 +38,7 @@ from presence_actors.core.events import (
     NoticeAnswered,
     ReplicaEvent,
 )
-from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, RequestId, ShardId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.messages import (
     DURABLE,
@@ -624,6 +624,14 @@ class ReplicaMachine:
         written, counts = self._records.for_backup(records, replace=replace)
         self._writer.write_urgent(written)
         return counts
+
+    def confirm(self, request: RequestId, now: Now) -> None:
+        """Answer with `Confirmed` once all records so far are saved, or cannot be."""
+        context = self._context
+        context.now = now
+        self.confirmations.hold(
+            Verdict(request), lambda one: context.effects.append(Confirmed(one))
+        )
 
     def sessions_since(self, position: int) -> Sessions:
         """Return how the visible sessions have changed since a position in the presence log."""

@@ -41,6 +41,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.events import (
     ClusterChanged,
+    ConfirmRequested,
     DeadlineReached,
     DiskEvent,
     DiskRead,
@@ -199,6 +200,9 @@ class WorkerMachine:
                 self._on_disk(event)
             case RestoreRequested():
                 batch.take([self._restore(event)])
+            case ConfirmRequested(shard=shard, request=request):
+                self._replicas[shard].confirm(request, now)
+                self._wake(shard)
         sends = batch.sends(self._has_room, self._clocks)
         if self._detours.peers:
             sends = self._detours.route(sends, now.instant)

@@ -87,7 +87,10 @@ class PendingRequests:
             async with asyncio.timeout((wait_ms + limits.query_ms) / 1_000):
                 answered = await answer
         except TimeoutError as error:
-            raise _unavailable(f"no answer within {wait_ms + limits.query_ms} ms") from error
+            late = f"no answer within {wait_ms + limits.query_ms} ms"
+            if kind is CommandResult:
+                late += "; a write may be in force, but is not saved yet: repeat the call"
+            raise _unavailable(late) from error
         except asyncio.CancelledError:
             if kind is Answer:
                 self._host.post(QueryDropped(request))

@@ -7,7 +7,6 @@ import json
 import random
 import shutil
 import sqlite3
-import time
 from pathlib import Path
 
 import aiohttp
@@ -26,8 +25,6 @@ from tests.project_files import ROOT
 
 GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
 USERS = [f"user{number}" for number in range(100)]
-#: A crash may lose the intents that were acknowledged within this time.
-UNSAVED_S = 0.1
 #: After a restart, a cluster waits for its clients for at most this long.
 RETURN_S_MAX = Knobs().returns_ms(Knobs().reconnect_ms_max) / 1_000
 #: With these, the wait depends on how long it was down.
@@ -89,24 +86,23 @@ class Service:
         for process in self.operator.processes():
             if "Node" in process.name():
                 process.rlimit(psutil.RLIMIT_FSIZE, (0, 0))
-        await self.choose(["eve"], "invisible")
+        with pytest.raises(aiohttp.ClientResponseError, match="503"):
+            await self.choose(["eve"], "invisible")
         assert "presence backup FILE" in self.operator.is_refused("down", status=1)
         line = self.operator.is_refused("down", "--force", status=1)
         assert "is down, and has lost the changes to intents" in line
 
-    def kill_all(self) -> float:
-        """Kill every process, those with the records first. Return when that began."""
+    def kill_all(self) -> None:
+        """Kill every process, those with the records first."""
         processes = sorted(self.operator.processes(), key=lambda one: "Node" not in one.name())
-        began = time.monotonic()
         for process in processes:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
         until(lambda: not self.operator.processes() or None, within_s=10, what="all have exited")
-        return began
 
     async def kill_under_load(self, after_s: float, first: int) -> tuple[dict[str, int], int]:
         """Set growing numbers as texts, and kill. Return the safe numbers, and an unused one."""
-        acknowledged: list[tuple[float, str, int]] = []
+        acknowledged: list[tuple[str, int]] = []
 
         async def write(share: int) -> None:
             async with self.http(share % 2) as http:
@@ -114,15 +110,15 @@ class Service:
                     for user in USERS[share::10]:
                         body = {"status": "dnd", "text": str(number)}
                         await http.put(f"/v1/users/{user}/intent", json=body)
-                        acknowledged.append((time.monotonic(), user, number))
+                        acknowledged.append((user, number))
 
         writers = asyncio.gather(*map(write, range(10)), return_exceptions=True)
         await asyncio.sleep(after_s)
-        killed = await asyncio.to_thread(self.kill_all)
+        await asyncio.to_thread(self.kill_all)
         assert all(isinstance(end, aiohttp.ClientConnectionError) for end in await writers)
-        safe = {user: number for at, user, number in acknowledged if at < killed - UNSAVED_S}
+        safe = dict(acknowledged)
         assert safe
-        return safe, max(number for _, _, number in acknowledged) + 2
+        return safe, max(number for _, number in acknowledged) + 2
 
 
 @pytest.mark.ray
@@ -200,7 +196,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(
 @pytest.mark.ray
 @pytest.mark.long
 @pytest.mark.timeout(repeats(600))
-def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator: Operator) -> None:
+def test_killing_all_processes_loses_no_confirmed_intent(operator: Operator) -> None:
     """Also covers `down` on a full disk, which needs no cluster of its own.
 
     Guarantee G11.

@@ -9,6 +9,7 @@ import time
 import urllib.error
 import urllib.request
 
+import psutil
 import pytest
 
 from presence_actors import Knobs
@@ -155,6 +156,12 @@ def test_a_running_server_is_backed_up_and_restored(tmp_path):
     with serving("--port", port, **second) as served, Backend(served.url) as backend:
         assert "2 added" in run_here("restore", str(backup), **second).stdout
         assert backend.intent("bob").status == "invisible"
+        server = psutil.Process(served.process.pid)
+        room = server.rlimit(psutil.RLIMIT_FSIZE)
+        backend.set_intent("bob", "dnd")
+        server.rlimit(psutil.RLIMIT_FSIZE, (0, room[1]))
+        assert "not saved" in run_here("restore", str(backup), "--replace", **second).stderr
+        server.rlimit(psutil.RLIMIT_FSIZE, room)
 
     (tmp_path / "damaged").mkdir()
     (tmp_path / "damaged/a.w0.sqlite").touch()

@@ -6,7 +6,6 @@ import gc
 import itertools
 import resource
 import threading
-import time
 from collections import Counter
 from collections.abc import Coroutine, Iterator
 from types import SimpleNamespace
@@ -24,8 +23,6 @@ T = TypeVar("T")
 CLIENTS, HIDDEN, FRIENDS = 1_000, 50, 10
 #: Users without a client, who have an intent from the start. Every shard has some.
 ABSENT = 200
-#: docs/storage.md lets a crash lose the intents of this long before it.
-_UNSAVED_S = 2
 #: About the shortest wait that a trigger may have.
 _GONE_S = 4
 #: The statuses of a user who does nothing. The second comes after ten minutes.
@@ -42,8 +39,8 @@ class Crowd(App):
         self._users = [f"user{number}" for number in range(CLIENTS)]
         self._hidden = {*self._users[:: CLIENTS // HIDDEN]}
         self._visible = {*self._users} - self._hidden
-        #: {user: when the service accepted her intent}. Its text is her name.
-        self._intents: dict[str, float] = {}
+        #: The users whose intent was confirmed. Its text is her name.
+        self._intents: set[str] = set()
         self._visitors = (f"visitor{number}" for number in itertools.count())
         #: How often a client has lost its connection, and has been shown a doubt.
         self.interruptions = self.marks = 0
@@ -80,15 +77,8 @@ class Crowd(App):
         connected = [one for one in [*self.clients.values()] if one.connected]
         return Counter(one.machine._handshake.gateway for one in connected)
 
-    def excuse_crash(self) -> None:
-        """Note that a process has just ended without notice."""
-        self._call(self._excuse(time.monotonic() - _UNSAVED_S))
-
     def _call(self, work: Coroutine[None, None, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
-
-    async def _excuse(self, since: float) -> None:
-        self._intents = {user: at for user, at in self._intents.items() if at < since}
 
     async def _gather(self, stack: contextlib.AsyncExitStack) -> None:
         backend = await stack.enter_async_context(self._backend)
@@ -122,7 +112,7 @@ class Crowd(App):
 
     async def _choose(self, user: str) -> None:
         await self._backend.set_intent(user, "dnd", text=user)
-        self._intents[user] = time.monotonic()
+        self._intents.add(user)
 
     async def _keep_choosing(self) -> None:
         """Let further users choose an intent, also during a fault."""

@@ -72,7 +72,6 @@ def test_jobs_start_upgrade_and_stop_the_service_and_a_cold_spare_takes_a_node(r
 
         lost, began = ray.supervisor().host, time.monotonic()
         lost.machine.power_off()
-        crowd.excuse_crash()
         machines.remove(lost)
         machines += ray.join(1)
         ray.wait_until_on(machines, within_s=REPLACED_S)
@@ -177,7 +176,6 @@ def test_an_installed_release_skips_a_spare_that_has_only_ray(ray, monkeypatch) 
         ready = f"curl -fsm 1 http://{killed.host.address}:{port}/readyz"
         began = time.monotonic()
         killed.host.run(f"kill -KILL {killed.process_id}")
-        crowd.excuse_crash()
         ray.laptop.run(f"timeout 60 sh -c 'until sleep 0.1; {ready}; do :; done'")
         report(f"a killed node is ready again after {time.monotonic() - began:.1f} s")
         assert ray.nodes()[name].process_id != killed.process_id
@@ -185,7 +183,6 @@ def test_an_installed_release_skips_a_spare_that_has_only_ray(ray, monkeypatch) 
 
         lost, began = machines.pop(), time.monotonic()
         lost.machine.power_off()
-        crowd.excuse_crash()
         within(REPLACED_S, lambda: ray.runs_on([*machines, fit]), "the node is on the fit spare")
         report(f"a lost machine's node has skipped the bare spare after {seconds_since(began)}")
         crowd.check()

@@ -129,7 +129,6 @@ def test_a_reboot_moves_no_shard(ray, crowd, grown_at) -> None:
 
     began = time.monotonic()
     host.reboot()
-    crowd.excuse_crash()
     # A slow boot, so that Ray gives the machine up, and its node runs elsewhere for a while.
     within(180, lambda: has_moved_none() and len(ray.nodes()) == len(before), "a node doubles up")
     report(f"the node of a machine that boots runs elsewhere after {seconds_since(began)}")
@@ -170,7 +169,6 @@ def processes(ray: SharedRay) -> dict[str, tuple[RayHost, int]]:
 
 def restart(ray: SharedRay, crowd: Crowd, name: str, node: Actor) -> None:
     node.host.run(f"kill -KILL {node.process_id}")
-    crowd.excuse_crash()
     within(60, lambda: ray.nodes().get(name, node).process_id != node.process_id, "it is back")
     assert ray.nodes()[name].host is node.host
     crowd.check()

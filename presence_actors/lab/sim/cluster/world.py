@@ -56,7 +56,7 @@ from presence_actors.core.events import (
     OpenRequested,
     PeerLinked,
     QueryReceived,
-    RestoreRequested,
+    RestoreEvent,
     WorkerEvent,
 )
 from presence_actors.core.gateway import GatewayMachine
@@ -489,7 +489,7 @@ class World:
             for sent in machine.handle(event, now):
                 self._carry_out_for_worker(process, sent)
         else:
-            if isinstance(event, PeerLinked | NoticeAnswered | DiskEvent | RestoreRequested):
+            if isinstance(event, PeerLinked | NoticeAnswered | DiskEvent | RestoreEvent):
                 raise TypeError(event)
             for effect in machine.handle(event, now):
                 self._carry_out(process, effect)
