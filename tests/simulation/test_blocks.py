@@ -200,12 +200,12 @@ def test_a_private_last_seen_time_is_shown_to_no_watcher_until_it_is_shared_agai
     assert polls(scene.world, "a/g1").users[0].last_seen is None
     done(scene.world, "a/g0", ShareLastSeen("ann", shared=True))
     scene.world.run(500)
-    assert statuses["ann"].last_seen is None
+    assert polls(scene.world, "b/g1").users[0].last_seen is None
     ann = scene.world.client("ann", gateways=[0])
     scene.world.run(500)
     ann.ask(Bye())
     scene.world.run(500)
-    assert statuses["ann"].last_seen is not None
+    assert watchers["b/g1"].client.machine.statuses["ann"].last_seen is not None
 
 
 @pytest.mark.slow

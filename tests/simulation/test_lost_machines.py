@@ -141,6 +141,17 @@ def test_without_a_smaller_side_all_keep_serving_and_the_doubt_stays(nodes, zone
     assert Look.ABSENT not in looks(alice)
 
 
+def test_a_lapse_does_not_prolong_the_restart_in_which_stock_clients_get_no_rooms() -> None:
+    world = cluster(3)
+    sign_in(world, [0], USERS[:1])
+    restart = world.gateway(0)._gateway.upstreams.health.restart
+    ends_at = restart.ends_at()
+    cut_off(world, "a/w0")
+    world.run(ends_at - world.now.wall - 1_000)
+    assert world.gateway(0).has_lapsed
+    assert restart.ends_at() == ends_at
+
+
 # --- a zone does not fence itself
 
 

@@ -46,6 +46,13 @@ def test_a_late_question_for_another_seat_is_no_sign_that_the_link_is_back(detou
     assert carriers(detours, 12_000) == ["a/w3"]
 
 
+def test_a_probe_counts_behind_a_frame_that_is_to_be_carried_on(detours):
+    detours.take(node("a/w3"), Detour(node("a/g0"), "a/w2", 500, ["a new frame"]), 12_000)
+    messages = [Detour(node("a/g0"), "a/w1", 500, ["a frame"]), Detour(node("a/g0"), "a/w2", 500)]
+    detours.note_frame(MessagesReceived(node("a/g0"), messages), 0, 12_200)
+    assert carriers(detours, 12_200) == []
+
+
 @pytest.mark.parametrize(("late_ms", "expected"), [(0, ["a/w3"]), (12_000, [])])
 def test_a_probe_makes_no_carrier_of_a_machine_that_is_late_on_every_way(
     detours, late_ms, expected

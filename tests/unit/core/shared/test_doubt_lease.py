@@ -175,6 +175,18 @@ def test_a_lapse_needs_most_machines_on_the_same_terms_and_ends_with_their_word(
     assert tally.lapsed == (G0,) * is_final
 
 
+def test_a_lapse_under_new_terms_counts_only_after_the_gateway_has_had_its_notice():
+    tally, shorter = Tally(KNOBS), zone(ms=MS // 2)
+    tally.note_roster(zone(), 0)
+    tally.note_roster(shorter, 0)
+    refusals = {G0: Refusal(terms_by_gateway(shorter)[G0].digest, is_final=False)}
+    for now, lapsed in ((KNOBS.unreachable_after_ms, ()), (2 * KNOBS.unreachable_after_ms, (G0,))):
+        for worker in ("a/w1/1", "a/w2/1"):
+            tally.note(worker, now, refusals)
+        tally.count(now)
+        assert tally.lapsed == lapsed
+
+
 def test_earlier_voters_bind_a_gateway_until_it_and_half_of_them_know_the_new_ones():
     roster = offered(zone(), "xxx")
     assert held_by(G0, offered(roster, "xxx")) == ["xyz", "xxx"]
