@@ -59,8 +59,13 @@ def ids_of(commands: list[WhenGone]) -> set[str]:
 
 
 @pytest.mark.slow
-def test_three_users_fail_for_four_days_the_others_arrive_and_so_do_they_once_mended() -> None:
-    club, statuses, freed = Club(machines=1, shards=1), {}, []
+@pytest.mark.parametrize(
+    "skips", [True, pytest.param(False, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
+)
+def test_three_users_fail_for_four_days_and_then_everything_arrives(skips) -> None:
+    """The gate skips most of each day, which takes the long run minutes."""
+    club, statuses, freed, tried = Club(machines=1, shards=1), {}, [], []
+    club.check_every = club.encode_every = 100_000
     broken = {
         "ann": {"reason": "status 410"},
         "bob": {"reason": "status 503", "retry_after_ms": 86_400 * S},
@@ -69,6 +74,7 @@ def test_three_users_fail_for_four_days_the_others_arrive_and_so_do_they_once_me
 
     def handler(_node, notify, answer) -> None:
         failure = broken.get(notify.user)
+        tried.append((notify.user, type(notify)))
         if failure is None and isinstance(notify, Notify):
             statuses[notify.user] = notify.status
         elif failure is None:
@@ -87,10 +93,14 @@ def test_three_users_fail_for_four_days_the_others_arrive_and_so_do_they_once_me
     club.notified = handler
     for user in broken:
         visit(user)
-    guests = [f"guest-{index}" for index in range(9)]
-    for index, guest in enumerate(guests):
-        if index:  # The idle part of each half day is skipped.
-            club.stall(12 * HOUR)
+    guests = [f"guest-{day}" for day in range(5)]
+    for day, guest in enumerate(guests):
+        if day:
+            # Skip while a request is under way. A retry that is due in a stall would start over.
+            club.run(LONGEST_PAUSE_MS)
+            tried.clear()
+            assert club.run_until(lambda: ("cat", NotifyGone) in tried, LONGEST_PAUSE_MS + S)
+            (club.stall if skips else club.run)(24 * HOUR)
             club.run(90 * S)
         visit(guest)
         assert (freed[-1:], statuses.get(guest)) == ([guest], "offline")
