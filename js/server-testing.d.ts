@@ -37,6 +37,7 @@ export interface Server {
   /**
    * Post the webhook of an armed trigger now, whether or not its user is there, and end the trigger.
    * Resolves once the app has answered, and rejects unless that was with 2xx. Default `reason`: `left`.
+   * The reason `erased` gives the webhook of a forgotten user.
    */
   fire(id: string, options?: { reason?: LeaveReason | null; namespace?: string }): Promise<void>
   /** Cut a node off from the others, by default the last one. */

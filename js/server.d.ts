@@ -78,7 +78,7 @@ export interface StatusChange {
 /** How a device has left. Later releases may add reasons. */
 export type LeaveReason = Exclude<LeaveEvent["reason"], "">
 
-/** A trigger of `whenGone` has fired. It may arrive late, or again. */
+/** A trigger of `whenGone` has fired. It may arrive late, or again. If its user was forgotten, it has only `id`, `namespace` and the reason `erased`. */
 export interface Gone {
   type: "presence.gone"
   id: string
@@ -111,7 +111,7 @@ export interface Trigger extends Pick<Gone, "id" | "user" | "room" | "reason" | 
   /** When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it. */
   set_at: number
   zone: string
-  /** `leave`, `after`, `contact`, `returns`, `shard`, `receiver` or `sender`. */
+  /** `leave`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or `webhook` if its zone has none. */
   waits_for: string
 }
 

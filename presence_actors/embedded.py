@@ -36,6 +36,7 @@ from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import ShardId, UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.values import LeaveReason
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
@@ -311,7 +312,7 @@ class Server:
         """Post the webhook of an armed trigger now, whether or not its user is there, and end it.
 
         It blocks until the app has answered. So if the app runs in the caller's event loop, call
-        it with `asyncio.to_thread`.
+        it with `asyncio.to_thread`. The reason `erased` gives the webhook of a forgotten user.
 
         Raises:
             UsageError: The server has no webhook, or not exactly one armed trigger has the id.
@@ -334,7 +335,11 @@ class Server:
                 raise UsageError(
                     f"several triggers have the id {id!r}", remedy="never use an id twice"
                 )
-            user, room, now = found[0].user, found[0].room, WallMs(int(time.time() * 1_000))
+            if not found[0].target:
+                raise UsageError(f"the user of {id!r} is forgotten, so it fires by itself")
+            now = WallMs(int(time.time() * 1_000))
+            is_nameless = reason == LeaveReason.ERASED and found[0].user is not None
+            user, room = (None, None) if is_nameless else (found[0].user, found[0].room)
             notify = NotifyGone(
                 shard=ShardId(0),
                 id=uuid.uuid4().hex,
@@ -343,7 +348,7 @@ class Server:
                 user=None if user is None else UserId(user),
                 room=room,
                 reason=reason,
-                left_at=None if reason is None else now,
+                left_at=None if reason is None or is_nameless else now,
                 at=now,
             )
             self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))

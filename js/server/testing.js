@@ -96,7 +96,10 @@ const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
       if (!trigger) throw new UsageError(`no trigger "${id}" is armed in the namespace "${namespace}"; it was never set, was cancelled, or has fired`)
       if (another) throw new UsageError(`several triggers have the id "${id}"; never use an id twice`)
       const { user = null, room = null } = trigger
-      await post(webhook, keys.webhookKey, { id, namespace, user, room, reason, left_at: reason === null ? null : Date.now() })
+      if (user === null && room === null) throw new UsageError(`the user of "${id}" is forgotten, so it fires by itself`)
+      const isNameless = reason === "erased" && user !== null
+      const names = isNameless ? { user: null, room: null } : { user, room }
+      await post(webhook, keys.webhookKey, { id, namespace, ...names, reason, left_at: reason === null || isNameless ? null : Date.now() })
       await tenant.cancelWhenGone(id, /** @type {TriggerTarget} */ (withoutNulls({ user, room })))
       await armed(tenant, id, false)
     },

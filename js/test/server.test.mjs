@@ -141,6 +141,14 @@ test("a trigger is listed, cancelled, or fired without a wait", async () => {
   await assert.rejects(server.fire("unwanted"), /status 500.*stays armed/)
   await server.fire("game", { namespace: "shop", reason: null })
   assert.deepEqual(await lastGone(), { type: "presence.gone", id: "game", namespace: "shop", room: "room:user:1" })
+  await shop.whenGone("pretended", { ...target, afterMs })
+  await server.fire("pretended", { namespace: "shop", reason: "erased" })
+  const erased = { type: "presence.gone", namespace: "shop", reason: "erased" }
+  assert.deepEqual(await lastGone(), { ...erased, id: "pretended" })
+  await shop.whenGone("real", { ...target, afterMs })
+  await shop.forget(target.user)
+  await until(async () => (await shop.triggers().all()).items.length === 0)
+  assert.deepEqual(await lastGone(), { ...erased, id: "real" })
   assert.deepEqual(await shop.triggers().all(), { items: [], complete: true })
 
   assert.equal(await presence.cancelWhenGone("unwanted", { user: "eve" }), false)

@@ -1,6 +1,7 @@
 """The actor that runs workers and gateways: both seats of a node, or one seat if they are apart.
 
-It also copies their metrics to `ray.util.metrics`, which Ray exports as `ray_presence_...`.
+With `metrics_public` it also copies their metrics to `ray.util.metrics`, which Ray exports as
+`ray_presence_...`, to anybody who reaches its port.
 """
 
 import asyncio
@@ -35,6 +36,7 @@ from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
+from presence_actors.config import ClusterConfig
 from presence_actors.runtime.gc_tuning import collect_in_slices
 from presence_actors.runtime.logs.files import start_logging
 from presence_actors.runtime.process import lower_kill_priority, raise_descriptor_limit
@@ -99,7 +101,7 @@ class NodeActor:
             if settings.data_folder is not None and not is_local:
                 claim = Path(settings.data_folder), one.process.node, ray_node()
                 threading.Thread(target=keep_claim, args=claim, daemon=True).start()
-        if settings.config.metrics_port is not None and ray_exports_metrics():
+        if ray_exports_metrics(settings.config):
             self._watching.append(loop.create_task(RayExport(self._readings).run()))
         if settings.environment:
             self._watching.append(loop.create_task(_show_states([*self._hosted.values()])))
@@ -169,9 +171,10 @@ async def _show_states(seats: Sequence[HostedWorker | HostedGateway]) -> None:
         await asyncio.sleep(_SHOW_SECONDS)
 
 
-def ray_exports_metrics() -> bool:
-    """Return whether this installation of Ray can export metrics."""
-    return all(find_spec(package) is not None for package in _AGENT_PACKAGES)
+def ray_exports_metrics(config: ClusterConfig) -> bool:
+    """Return whether Ray may export the metrics, which it does without a token, and can."""
+    is_allowed = config.metrics_public and config.metrics_port is not None
+    return is_allowed and all(find_spec(package) is not None for package in _AGENT_PACKAGES)
 
 
 class RayExport:

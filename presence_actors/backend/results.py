@@ -73,9 +73,10 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     #: When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it.
     set_at: int
     zone: str
-    #: `leave`, `after`, `contact`, `returns`, `shard`, `receiver` or `sender`.
+    #: `leave`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or `webhook` if its
+    #: zone has none.
     waits_for: str
-    #: As in `Gone`.
+    #: As in `Gone`. That of a forgotten user has the reason `erased`, and neither user nor room.
     reason: str | None = None
     left_at: int | None = None
 

@@ -56,7 +56,10 @@ class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Gone(msgspec.Struct, frozen=True, kw_only=True):
-    """A trigger of `when_gone` has fired. It may arrive late, or again."""
+    """A trigger of `when_gone` has fired. It may arrive late, or again.
+
+    If its user was forgotten, it has only `id`, `namespace` and the reason `erased`.
+    """
 
     type: ClassVar[Literal["presence.gone"]] = "presence.gone"
 

@@ -387,7 +387,10 @@ OPTIONS: Final = (
         panel=_METRICS,
     ),
     Option(
-        "metrics_public", SWITCH, "Serve metrics beyond loopback without a token.", panel=_METRICS
+        "metrics_public",
+        SWITCH,
+        "Serve metrics beyond loopback without a token, also on Ray's own port.",
+        panel=_METRICS,
     ),
     Option(
         "metrics_token_file",

@@ -10,6 +10,7 @@ from presence_actors.actors.directory import Usage
 from presence_actors.actors.health.diagnosis import diagnose
 from presence_actors.actors.health.metrics import Reading, families, of_survey
 from presence_actors.actors.health.monitor import UsageMeter
+from presence_actors.config import ClusterConfig
 from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.views import (
     NoticesView,
@@ -155,3 +156,10 @@ def test_ray_gets_the_growth_of_counters_and_the_values_of_gauges(
     for _ in range(4):
         export.report()
     assert reported == {"presence_changes": 7, "presence_users": 3}
+
+
+def test_rays_port_without_a_token_gets_only_public_metrics(monkeypatch) -> None:
+    monkeypatch.setattr(node, "_AGENT_PACKAGES", ())
+    public = {"metrics_public": True}
+    configs = [ClusterConfig(**one) for one in ({}, public, public | {"metrics_port": None})]
+    assert [*map(node.ray_exports_metrics, configs)] == [False, True, False]
