@@ -422,6 +422,33 @@ def test_a_rolling_upgrade_loses_no_trigger_and_fires_none_early(old, new, home)
 
 
 @pytest.mark.long
+def test_a_user_who_is_forgotten_while_both_releases_run_has_her_trigger_fire(old, new, home):
+    """Each shard has a replica on each node, and so one of this release."""
+    (home / "hook").touch(mode=0o600)
+    (home / "hook").write_bytes(KEY)
+    users, forgotten = [f"user{index}" for index in range(40)], []
+    with WebhookReceiver(KEY).in_thread() as app, contextlib.ExitStack() as stack:
+        urls = up(old, home, f"--webhook {app.url} --webhook-key-file hook")
+        backend = stack.enter_context(Backend(urls, key=KEY))
+        for user in users:
+            backend.when_gone(user, user=user, room=f"of-{user}", after_s=3_600)
+        rolling = stack.enter_context(ThreadPoolExecutor()).submit(new.run, home, UPGRADE)
+        while users and not rolling.done():
+            if "NodeActor" in old.actors() and "NodeActor" in new.actors():
+                forgotten.append(users.pop())
+                backend.forget(forgotten[-1])
+            time.sleep(0.1)
+        rolling.result()
+
+        def fired() -> set[tuple[str, str]]:
+            return {(data["id"], data["reason"]) for _, _, data in app.requests}
+
+        until(lambda: len(fired()) >= len(forgotten), within_s=60, what="all fire")
+        assert (bool(forgotten), fired()) == (True, {(user, "erased") for user in forgotten})
+        assert {one.id for one in backend.triggers()} >= {*users}
+
+
+@pytest.mark.long
 def test_the_old_examples_run_with_either_python_client_against_this_gateway(old):
     examples = [old.project / "examples" / name for name in ("many_devices.py", "show_typing.py")]
     with Server(token_key=None) as server:
