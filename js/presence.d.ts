@@ -174,7 +174,7 @@ export interface Count {
 /** Removes the handler. */
 export type Stop = () => void
 
-/** A refusal. The request had no effect, unless it is `retrying`. */
+/** A refusal. The request had no effect, unless it is `retrying`, or is an intent that is `unavailable`. */
 export class PresenceError extends Error {
   readonly name: "PresenceError"
   /** As in docs/protocol.md; `left` if a room was left before it was ready. */
@@ -373,6 +373,7 @@ export interface Client {
   /**
    * Replace the user's intent, or without an argument clear it. A text without a status leaves her
    * `invisible`, and `until` then ends only the text. An `undefined` that would show more is refused.
+   * Resolves once it is saved. After `unavailable` it may be in force, so repeat the call.
    */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"

@@ -39,7 +39,7 @@ class Client extends Emitter {
   /** When the device was last used, and the last use that a gateway has been or will be told. */
   #usedAt = now()
   #reportedAt = now()
-  /** The last intent from this device that a gateway accepted. */
+  /** The last intent from this device that has taken effect. */
   #intent
   /** The id of the pending `invisible` that the last hello carried. */
   #hidingId
@@ -225,11 +225,12 @@ class Client extends Emitter {
     const [intent] = given.length ? given : [{ status: "" }]
     const message = wrongIntent(intent)
     if (message) return Promise.reject(new PresenceError({ code: "bad_frame", message }))
-    // This replaces the updates that wait. They must not take effect after it.
-    this.#requests.answerAll({ type: "ok" }, AMEND)
     // A frame without any field would clear the intent.
     const text = intent.text ?? (intent.status === undefined ? "" : undefined)
-    return this._request({ type: "intent", ...intent, text, made: this._now })
+    const answer = this._request({ type: "intent", ...intent, text, made: this._now })
+    // This replaces the updates that wait. They must not take effect after it, and share its answer.
+    for (const done of this.#requests.takeWaiting(AMEND)) answer.then(() => done(), done)
+    return answer
   }
 
   /** The gateway merges the fields. A copy here may be stale, and could end `invisible`. */
@@ -603,6 +604,8 @@ class Client extends Emitter {
     } else if (waiting.length) {
       const error = this.#judge(answer, this.#rooms.has(frame.topic))
       for (const done of waiting) done(error)
+      // An unsaved `invisible` is in force, and after a restart only this client may have it.
+      if (answer.code === "unavailable" && frame.type === "intent" && frame.status === "invisible") this.#intent = frame
       if (error.retrying && frame.topic) this.#noteMeta(frame)
       else if (instead) this.#requests.enqueue(instead)
     } else if (frame.users) this.#refuseUsers(frame.users, answer)

@@ -341,7 +341,7 @@ export class RequestRefused extends UsageError {
   readonly code: string
 }
 
-/** No gateway has answered in time. A command may still take effect. */
+/** No gateway has answered in time, or no disk could save the command. It may still take effect. */
 export class Unavailable extends Error {
   constructor(message: string, retryAfterMs?: number)
   /** The wait that the gateways have asked for. */

@@ -322,13 +322,18 @@ export class Requests {
   }
 
   /**
-   * Give all pending requests the same answer, or those of one type.
+   * Give all pending requests the same answer.
    * @param {Answer} answer
-   * @param {string} [type]
    */
-  answerAll(answer, type) {
-    for (const [id, { frame, waiting }] of this.#flights) {
-      if (waiting.length && frame.type === (type ?? frame.type)) this.answer(id, answer)
-    }
+  answerAll(answer) {
+    for (const [id, { waiting }] of this.#flights) if (waiting.length) this.answer(id, answer)
+  }
+
+  /**
+   * Remove the pending requests of one type, and return their callbacks.
+   * @param {string} type
+   */
+  takeWaiting(type) {
+    return [...this.#flights].flatMap(([id, { frame, waiting }]) => (frame.type === type && this.#flights.delete(id) ? waiting : []))
   }
 }

@@ -242,7 +242,9 @@ class Attempts {
       } catch (error) {
         exchange.close()
         if (!(error instanceof ConnectionLost)) throw error
-        if (!this.#signal?.aborted) this.#noteFailure(url, error.message, { mayHaveRun: root !== "" && !error.isUnsent })
+        // If our deadline has cut this attempt short, the one before tells more.
+        const reason = (this.#leftMs <= 0 && !this.#call.isOnce && this.#failures.get(url)) || error.message
+        if (!this.#signal?.aborted) this.#noteFailure(url, reason, { mayHaveRun: root !== "" && !error.isUnsent })
       }
     }
   }
@@ -343,7 +345,7 @@ class Attempts {
 }
 
 /** @type {(reasons?: string, retryAfterMs?: number) => Unavailable} */
-const noAnswer = (reasons, retryAfterMs) => new Unavailable(`no gateway has answered in time (${reasons || "the call waited behind others"})`, retryAfterMs)
+const noAnswer = (reasons, retryAfterMs) => new Unavailable(`no gateway has served the call in time (${reasons || "the call waited behind others"})`, retryAfterMs)
 
 /**
  * @param {Headers} headers

@@ -70,6 +70,7 @@ const socketsOf = (gateway) =>
       const refuse = (more) => this.tell({ type: "err", id, code: "forbidden", message: "no", ...more })
       if (type === "activity" && gateway.activities === "silent") return
       if (type === "activity" && gateway.activities !== "ok") return refuse({ code: gateway.activities, retry_after_ms: 20_000 })
+      if (type === "intent" && gateway.intents !== "ok") return refuse({ code: gateway.intents })
       const isValid = ({ exp }) => exp * 1000 > Date.now()
       if (permit === PAGE) return refuse()
       if (permit) this.permits.push(JSON.parse(atob(permit.split(".")[1])))
@@ -92,7 +93,7 @@ const mapValues = (object, valueOf) =>
 const play = async (steps, mock) => {
   mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_764_000_000_000 })
   mock.method(performance, "now", () => Date.now())
-  const gateway = { activities: "ok", greets: "ok", sent: [], hellos: [] }
+  const gateway = { activities: "ok", intents: "ok", greets: "ok", sent: [], hellos: [] }
   const appState = new AppState()
   const options = { WebSocket: socketsOf(gateway), random: () => 0.5, appState, background: "leave" }
   let [tokens, tokenMs] = [0, 0]
@@ -157,6 +158,7 @@ const play = async (steps, mock) => {
     hellos: (answer) => (gateway.greets = answer),
     revoke: (text) => (gateway.revoked = text),
     activities: (answer) => (gateway.activities = answer),
+    intents: (answer) => (gateway.intents = answer),
     attempts: async (failures) => {
       Object.assign(gateway, { failures: [...failures] }).socket.onclose({ code: 1006 })
       while (gateway.failures.length) await pass(STEP_MS)

@@ -153,7 +153,7 @@ class Gateways:
 
         Raises:
             RequestRefused: A gateway refuses the request.
-            Unavailable: No gateway has answered in time.
+            Unavailable: No gateway has served the call in time.
             RemoteProtocolError: The answer is not that of a gateway.
         """
         called_at = time.monotonic()
@@ -339,6 +339,8 @@ class _Attempts:
     def note_error(self, url: str, error: OSError) -> None:
         """Record why a gateway gave no answer. Raise `Unavailable` if the call must end here."""
         reason = str(error) or "no answer in time"
+        if self._left_s <= 0 and self._call.is_repeatable:
+            reason = self._failures.get(url, reason)  # Our deadline has cut this attempt short.
         self._note_failure(url, reason, 0, may_have_run=not isinstance(error, NotConnected))
 
     def _note_failure(self, url: str, reason: str, wait_s: int, *, may_have_run: bool) -> None:
@@ -356,7 +358,7 @@ class _Attempts:
 
 
 def _no_answer(reasons: str, retry_after_ms: int | None = None) -> Unavailable:
-    what = f"no gateway has answered in time ({reasons})"
+    what = f"no gateway has served the call in time ({reasons})"
     return Unavailable(what=what, where="", retry_after_ms=retry_after_ms)
 
 

@@ -492,7 +492,8 @@ class PresenceClient:
         """Set the user's status for all devices. The intent persists while no device is connected.
 
         This replaces the whole intent, and without arguments clears it. But a text without a status
-        leaves her `invisible`, and `until` then ends only the text.
+        leaves her `invisible`, and `until` then ends only the text. It returns once the intent is
+        saved. After `Unavailable` it may be in force, so repeat the call.
 
         Args:
             status: ``away``, ``dnd``, ``invisible``, or ``online`` for none.

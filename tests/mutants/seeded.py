@@ -1883,6 +1883,14 @@ MUTANTS: Final = (
         "a_relay_that_ends_tls",
     ),
     Mutant(
+        "forget an invisible that is in force but not saved",
+        "presence_actors/core/session/requests.py",
+        " or (is_unsaved and _hides(message))",
+        "",
+        "tests/integration/client/test_cases.py",
+        "saved",
+    ),
+    Mutant(
         "let a console's link outlast a revocation",
         "presence_actors/edge/auth/console_tokens.py",
         "CONSOLE_SCOPES, issued=issued)",

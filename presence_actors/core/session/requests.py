@@ -131,7 +131,7 @@ class Requests:
         self.awaits_permits = False
         #: What the current connection has forbidden, and is requested again with the next permit.
         self._suspended: dict[tuple[str, Action], None] = {}
-        #: The last accepted intent and its time. After a full cluster restart only clients have it.
+        #: The last intent that has taken effect, and its time. A restart may leave it only here.
         self._intent: tuple[Intent, Instant] | None = None
         #: The user's intent as a gateway last told it. It may be outdated, so it is never sent.
         self.own: OwnIntent | None = None
@@ -158,8 +158,7 @@ class Requests:
         chosen = self._intent
         for flight in self._flights.values():
             if isinstance(flight.message, Intent) and not flight.message.keeps_hiding:
-                hides = flight.message.status == IntentStatus.INVISIBLE
-                chosen = (flight.message, flight.at) if hides else self._intent
+                chosen = (flight.message, flight.at) if _hides(flight.message) else self._intent
         if chosen is None:
             return None
         message, at = chosen
@@ -443,7 +442,11 @@ class Requests:
         message = flight.message
         if isinstance(message, Set) and isinstance(answer, Ok):
             self._status = message.status or self._status
-        if isinstance(message, Intent | Amend) and isinstance(answer, Ok):
+        # An unsaved `invisible` is in force, and after a restart only this client may have it.
+        is_unsaved = isinstance(answer, Err) and answer.code is ErrorCode.UNAVAILABLE
+        if isinstance(message, Intent | Amend) and (
+            isinstance(answer, Ok) or (is_unsaved and _hides(message))
+        ):
             self._remember_intent(message, flight.at)
         match message:
             case Set(topic=str(topic)) | Patch(topic=topic) if topic in self._rooms:
@@ -462,8 +465,7 @@ class Requests:
     def _remember_intent(self, accepted: Intent | Amend, at: Instant) -> None:
         """Record what the next hello restates. A text does not displace `invisible`."""
         before, chosen_at = self._intent or (None, at)
-        hides = before is not None and before.status == IntentStatus.INVISIBLE
-        if isinstance(accepted, Intent) and not (hides and accepted.keeps_hiding):
+        if isinstance(accepted, Intent) and not (_hides(before) and accepted.keeps_hiding):
             self._intent = (accepted, at)
         elif before is not None:
             self._intent = (msgspec.structs.replace(before, **accepted.changes), chosen_at)
@@ -667,6 +669,10 @@ class Requests:
 
     def _resolve(self, flight: _InFlight, answer: Ok | Err) -> list[SessionEffect]:
         return [Resolve(request=request, answer=answer) for request in flight.requests]
+
+
+def _hides(message: Request | None) -> bool:
+    return isinstance(message, Intent) and message.status == IntentStatus.INVISIBLE
 
 
 def in_parts(names: list[str]) -> list[list[str]]:

@@ -81,7 +81,7 @@ class Gateway(Connector):
 
     def __init__(self, *arguments, **options) -> None:
         super().__init__(*arguments, **options)
-        self.down_until, self.activities = 0, "ok"
+        self.down_until, self.activities, self.intents = 0, "ok", "ok"
         self.sent, self.hellos, self.accepted, self.permitted = [], [], set(), {}
         self.failures, self.greets, self.revoked = [], "ok", None
 
@@ -140,6 +140,8 @@ class Gateway(Connector):
                 self.tell(
                     type="err", id=frame["id"], code=code, message="no", retry_after_ms=20_000
                 )
+        elif frame["type"] == "intent" and self.intents != "ok":
+            self.tell(type="err", id=frame["id"], code=self.intents, message="no")
         elif "id" in frame:
             self.tell(type="ok", id=frame["id"])
 
@@ -211,7 +213,7 @@ class Case:
         async for intent in self.client.intents():
             self.intents.append(intent)
 
-    async def take(self, *steps: dict) -> None:  # noqa: C901  # one case for each step
+    async def take(self, *steps: dict) -> None:  # noqa: C901, PLR0912  # one case for each step
         for step in steps:
             match step:
                 case {"call": call}:
@@ -231,6 +233,8 @@ class Case:
                     self.gateway.revoked = token
                 case {"activities": answer}:
                     self.gateway.activities = answer
+                case {"intents": answer}:
+                    self.gateway.intents = answer
                 case {"background": is_hidden}:
                     await (self.client.suspend() if is_hidden else self.client.resume())
                 case {"pass": span_ms}:
