@@ -258,6 +258,9 @@ bench-sizing: $(STAMP)  ## measure what 2, 4 and 8 nodes carry, and what the los
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 
+bench-release: $(STAMP)  ## measure confirmed writes and the day beside another installation (ARGS="--beside OTHER/bin/presence")
+	$(BIN)/python -m benchmarks.bench_release $(ARGS)
+
 dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/
 	rm -rf dist
 	$(BIN)/python -m hatchling build -d dist

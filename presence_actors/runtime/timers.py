@@ -112,15 +112,18 @@ class Alarm:
 class TickTimer:
     """The deadline of one machine. It stands in for an `Alarm`, but rings only in a tick."""
 
-    def __init__(self, ticker: "Ticker", on_due: Callable[[], None]) -> None:
+    def __init__(
+        self, ticker: "Ticker", on_due: Callable[[], None], is_awaited: Callable[[], bool]
+    ) -> None:
         self._ticker = ticker
         self.on_due = on_due
+        self.is_awaited = is_awaited
         self.deadline: Instant | None = None
 
     def set(self, deadline: Instant | None) -> None:
         """Replace the deadline after the machine has handled an event. None clears it."""
         before, self.deadline = self.deadline, deadline
-        self._ticker.note(deadline, before)
+        self._ticker.note(self, before)
 
     def close(self) -> None:
         """Clear the deadline of a machine that has stopped."""
@@ -143,11 +146,14 @@ class Ticker:
         #: How long a sample of the clients' frames waited to be read.
         self.waits = Histogram()
 
-    def timer_for(self, role: Role) -> TimerFactory:
-        """Return the `timer` argument for the host of the process's machine of this role."""
+    def timer_for(self, role: Role, is_awaited: Callable[[], bool]) -> TimerFactory:
+        """Return the `timer` argument for the host of the process's machine of this role.
+
+        `is_awaited` tells whether a caller waits for the machine's next tick.
+        """
 
         def create(on_due: Callable[[], None]) -> TickTimer:
-            timer = self._timers[role] = TickTimer(self, on_due)
+            timer = self._timers[role] = TickTimer(self, on_due, is_awaited)
             return timer
 
         return create
@@ -187,12 +193,13 @@ class Ticker:
         while frames:
             frames.popleft()()
 
-    def note(self, deadline: Instant | None, before: Instant | None) -> None:
+    def note(self, timer: TickTimer, before: Instant | None) -> None:
         """Schedule the next tick after a machine has replaced its deadline."""
         if self._is_ticking:
             return
+        deadline = timer.deadline
         if deadline is not None and deadline <= (now := self._clock.now().instant):
-            self._schedule.note_input(now)
+            self._schedule.note_input(now, is_awaited=timer.is_awaited())
         elif deadline == before:
             return
         self._arm()

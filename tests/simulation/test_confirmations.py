@@ -248,12 +248,16 @@ def test_without_disks_two_memories_count():
     assert in_memory(world, "hides/") == [0, 1]
 
 
+@pytest.mark.parametrize("input_ms", [0, 5], ids=["quiet", "busy"])
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_a_caller_in_a_loop_waits_for_the_disk_and_the_network_alone(nodes, monkeypatch):
+@pytest.mark.parametrize("command", [HIDE, BLOCK, Revoke("ann"), WhenGone("seat", "ann")])
+def test_a_caller_in_a_loop_waits_for_the_disk_and_the_network_alone(
+    command, nodes, input_ms, monkeypatch
+):
     monkeypatch.setattr(disks, "_WRITE_MS_MAX", 1)
     world = started(nodes)
-    world.input_ms = 0
-    waits = [time_to_confirm(world, Choose(f"user{n}", HIDE.intent)) for n in range(100)]
+    world.input_ms = input_ms
+    waits = [time_to_confirm(world, replace(command, user=f"user{n}")) for n in range(300)]
     assert max(waits) <= 2 + 3 * (nodes - 1)
 
 

@@ -98,7 +98,7 @@ class HostedWorker(HostedSeat):
             carry_out=self._carry_out,
             deadline_reached=DeadlineReached(),
             on_broken=process.on_broken,
-            timer=ticker.timer_for("worker"),
+            timer=ticker.timer_for("worker", machine.is_awaited),
             name=process.node,
         )
         keys = [key.value for key in settings.webhook_keys]

@@ -168,6 +168,8 @@ class WorkerMachine:
         #: Set from a start of the replicas without those clocks until they have been heard.
         self._is_clock_unchecked = False
         self._due: Instant | None = None
+        #: Set by input for a replica that has a write to confirm. Cleared by the next tick.
+        self._is_awaited = False
         self._now, self._started = now, now.instant
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node, shards=shards, replicas=replicas)
@@ -214,6 +216,11 @@ class WorkerMachine:
     def deadline(self) -> Instant | None:
         """Return when the next tick is due: at once after input, or for the next periodic work."""
         return self._due
+
+    def is_awaited(self) -> bool:
+        """Return whether a caller waits for the next tick. Nobody waits for a failing disk."""
+        disk = self._disk
+        return self._is_awaited and (disk is None or not disk.writer.is_in_trouble(self._now))
 
     def check(self) -> None:
         """Raise `InvariantBroken` if the state of a replica is inconsistent."""
@@ -360,6 +367,7 @@ class WorkerMachine:
             case SaveAnswered(is_saved=is_saved):
                 waiting = [s for s, one in self._replicas.items() if one.confirmations.is_busy]
                 disk.writer.note_answer(now, is_saved=is_saved)
+                self._is_awaited |= bool(waiting)
                 for shard in waiting:
                     self._wake(shard)
             case FlushRequested():
@@ -527,10 +535,11 @@ class WorkerMachine:
                 return False
             due = self._deadlines[shard] = replica.deadline()
             self._tick_by(due)
+            self._is_awaited |= replica.confirmations.is_busy
         return True
 
     def _tick(self, batch: _Batch) -> None:
-        now, disk = self._now, self._disk
+        now, disk, self._is_awaited = self._now, self._disk, False
         if self._starts_by or (disk is not None and not disk.has_started):
             self._start_replicas(now)
         if self._is_clock_unchecked and not self._clocks.awaits_votes:

@@ -14,6 +14,10 @@ one in each process. Late frames and clocks that differ cost a few additional ti
 
 A message to a room, such as a cursor, changes no state and needs no tick. It skips the batch,
 unless the process is *overloaded* or an earlier frame of its client waits there.
+
+A write of a record is *awaited*: its caller goes on only when it is saved. Each input that brings
+such a write further ends the pause, in a busy process too. The tick then has a second round, since
+a command may first have to load what it changes.
 """
 
 from __future__ import annotations
@@ -74,6 +78,8 @@ class TickSchedule(Generic[Frame]):
         self._read_at = self._not_before = -knobs.batch_ms
         #: Set by the tick that reads a batch. Cleared by the next tick.
         self._awaits_peers = False
+        #: Set by an awaited input. Cleared by the next tick.
+        self._is_awaited = False
         #: The frames of the next batch in order of arrival. The driver removes them as it reads.
         self.frames: deque[Frame] = deque()
         self._batch_at = Instant(0)
@@ -89,9 +95,11 @@ class TickSchedule(Generic[Frame]):
         self._arrived = self._held_messages = 0
         self.load_due = now + _WINDOW_MS
 
-    def note_input(self, now: Instant) -> None:
+    def note_input(self, now: Instant, *, is_awaited: bool = False) -> None:
         """Record an input from outside the process that needs a tick."""
-        if self._awaits_peers:
+        if is_awaited:
+            self._not_before, self._is_awaited = min(self._not_before, now), True
+        elif self._awaits_peers:
             self._not_before = min(self._not_before, now + 1)
         elif not self._is_busy:
             self._not_before = min(self._not_before, now)
@@ -120,7 +128,8 @@ class TickSchedule(Generic[Frame]):
     def next_tick(self, due: Instant | None) -> Instant | None:
         """Return when to tick, given the earliest deadline. A tick waits for a near batch."""
         at = None if due is None else Instant(max(due, self._not_before))
-        if self.frames and (at is None or self._batch_at <= at + self._gap_ms):
+        near_ms = 0 if self._is_awaited else self._gap_ms
+        if self.frames and (at is None or self._batch_at <= at + near_ms):
             return self._batch_at
         return at
 
@@ -129,6 +138,10 @@ class TickSchedule(Generic[Frame]):
         self._awaits_peers = bool(self.frames) and now >= self._batch_at
         if self._awaits_peers:
             self._read_at = now
+        if self._is_awaited:
+            self._is_awaited = False
+            return self._awaits_peers, ("gateway", "worker", "gateway", "worker", "gateway")
+        if self._awaits_peers:
             return True, ("gateway", "worker")
         if now - self._read_at < self._batch_ms // 2:
             return False, ("worker", "gateway")

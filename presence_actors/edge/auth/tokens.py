@@ -16,6 +16,7 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, Self
 
 import jwt
@@ -415,6 +416,7 @@ def _not_valid(kind: str) -> TokenRefused:
     )
 
 
+@lru_cache(maxsize=16)  # A backend shows the same token with each call.
 def _parsed(token: str) -> _Signed | None:
     """Return the parts of a well-formed token. They are read once, whatever the number of keys."""
     with contextlib.suppress(*_PARSE_ERRORS):

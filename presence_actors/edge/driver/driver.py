@@ -116,6 +116,10 @@ class GatewayLike(Machine[GatewayEvent, GatewayEffect], Load, Protocol):
         """Whether messages to rooms are dropped until the next tick."""
         ...
 
+    def is_awaited(self) -> bool:
+        """Return whether a caller waits for the next tick."""
+        ...
+
     def inspect(self) -> object:
         """Return a summary of the machine's state, for operators."""
         ...
@@ -165,7 +169,7 @@ class GatewayDriver:
             deadline_reached=DeadlineReached(),
             on_broken=on_broken,
             clock=self._clock,
-            timer=None if ticker is None else ticker.timer_for("gateway"),
+            timer=None if ticker is None else ticker.timer_for("gateway", machine.is_awaited),
             name=name,
         )
         self._clients: dict[ConnectionId, Client] = {}

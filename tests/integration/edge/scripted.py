@@ -82,6 +82,7 @@ class ScriptedMachine:
 
     backlog, patience_ms, has_lapsed = 0, 2_000, False
     is_flooded = False
+    is_awaited = staticmethod(lambda: False)
     unready = property(lambda self: None if self.ready else "starting")
 
     def __init__(self) -> None:

@@ -62,13 +62,14 @@ class Relay:
         self._role, self._process = role, process
         self._routes: list[list[Role]] = []
         self.due: int | None = None
+        self.is_awaited = False
         self.host = MachineHost(
             self,
             carry_out=lambda route: process.relays[route[0]].host.post(route[1:]),
             deadline_reached=None,
             on_broken=process.broken.append,
             clock=process.loop,
-            timer=process.ticker.timer_for(role),
+            timer=process.ticker.timer_for(role, lambda: self.is_awaited),
         )
 
     def handle(self, event: list[Role] | str | None, now: Now) -> list[list[Role]]:
@@ -126,6 +127,26 @@ def test_one_tick_carries_a_change_to_the_worker_and_back(process: Process) -> N
     assert process.ticks == []
     process.loop.passes(1_000)
     assert process.ticks == [(START, "gateway"), (START, "worker"), (START, "gateway")]
+
+
+@pytest.mark.parametrize("cost_ms", [0, 10], ids=["quiet", "busy"])
+def test_a_write_that_is_awaited_gets_its_load_and_its_answer_without_a_pause(
+    process: Process, cost_ms: int
+) -> None:
+    process.changes(100, every_ms=10, cost_ms=cost_ms)
+    process.loop.passes(100)
+    process.gateway.is_awaited = process.worker.is_awaited = True
+    process.ticks.clear()
+    now = process.loop.ms
+    for _ in range(3):
+        process.gateway.host.post(["worker", "gateway", "worker"])
+        process.loop.passes(0)
+        process.worker.host.post(["gateway"])
+        process.loop.passes(0)
+    assert (
+        process.ticks
+        == [(now, role) for role in ("gateway", "worker") * 2 + ("worker", "gateway")] * 3
+    )
 
 
 def test_a_tick_wakes_only_the_machines_that_are_due(process: Process) -> None:

@@ -88,6 +88,7 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 __all__ = ["Commands"]
 
 _READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
+_UNSAVED = _READS | Kick | Publish | Withdraw
 _ABANDONED: Final = "the command has waited so long that its caller may have given up"
 _TAKEN_OVER: Final = (
     "this zone is drained, so a write could be lost; send it to the new zone "
@@ -133,8 +134,22 @@ class Commands:
         self._deadlines: LeaseTable[RequestId] = LeaseTable(self.timer)
         self._written: dict[RequestId, _Written] = {}
         self._results: list[CommandResult] = []
+        #: Whether a write of a record waits for its topics, or for the tick that sends it.
+        self.is_awaited = False
+
+    def note_tick(self) -> None:
+        """Record that the executed commands have been sent."""
+        self.is_awaited = self.is_awaited and any(
+            not isinstance(one.event.act, _UNSAVED) for one in self._waiting.values()
+        )
 
     def on_command(self, event: ActRequested) -> None:
+        """Execute a command, after the earlier ones that can run, or let it wait for its topics."""
+        self._queue(event)
+        if (waiting := self._waiting.get(event.request)) is None or self._is_ready(waiting):
+            self.run_due()
+
+    def _queue(self, event: ActRequested) -> None:
         """Queue a command and request its topics, or refuse it if too many are pending."""
         if len(self._waiting) + len(self._written) >= COMMANDS_PENDING_MAX:
             self._refuse(
@@ -160,6 +175,7 @@ class Commands:
         for topic in topics:
             self._gateway.subscriptions.pin(topic)
         self._waiting[event.request] = _Waiting(event, topics)
+        self.is_awaited |= not isinstance(event.act, _UNSAVED)
         until = self._gateway.after(self._gateway.knobs.snapshot_wait_ms)
         self._deadlines.renew(event.request, until)
 

@@ -104,7 +104,7 @@ class Ticker:
         """Record that a machine has handled an event outside a tick."""
         if seat.is_due(now):
             self.active_ms += cost_ms
-            self.schedule.note_input(now)
+            self.schedule.note_input(now, is_awaited=seat.machine.is_awaited())
 
     def take_wake(self, now: Instant) -> Instant | None:
         """Return the time of the next tick, unless the world wakes the process by then."""

@@ -46,6 +46,7 @@ class Machine:
 
     backlog, patience_ms, has_lapsed, unready = 0, 2_000, False, None
     is_flooded = False
+    is_awaited = staticmethod(lambda: False)
 
     def __init__(self) -> None:
         self.effects: list[GatewayEffect] = []
