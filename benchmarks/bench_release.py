@@ -58,14 +58,17 @@ def _running(
     """Start an installation with the flags that every release since 0.5.0 has."""
     (key_file := folder / "token.key").touch(0o600)
     key_file.write_bytes(key)
-    environment = {**os.environ, "PRESENCE_STATE_DIR": str(folder)}
+    environment = {**os.environ, "PRESENCE_STATE_DIR": str(folder), "PYTHONPATH": ""}
     port = free_ports(nodes)
     flags = [*flags, f"--port={port}", f"--jwt-key-file={key_file}", "--log-level=error"]
     # The users of the day have tokens without permissions, which 0.5.0 accepts by default.
     flags += ["--open"] * (b"--open " in subprocess.check_output([command, "serve", "--help"]))
 
     def presence(*words: str) -> bytes:
-        done = subprocess.run([command, *words], env=environment, capture_output=True, check=False)
+        # Ray's workers import from the current folder first, and in a checkout would get its code.
+        done = subprocess.run(
+            [command, *words], cwd=folder, env=environment, capture_output=True, check=False
+        )
         if done.returncode:
             raise InvalidRun(f"{command} {words[0]} failed: {done.stderr.decode()}")
         return done.stdout
@@ -74,6 +77,7 @@ def _running(
         if nodes == 1:
             serve = [
                 "/usr/bin/env",
+                "PYTHONPATH=",
                 f"PRESENCE_STATE_DIR={folder}",
                 str(command),
                 "serve",
@@ -93,7 +97,7 @@ def _running(
 
 
 def _commands(context: RunContext) -> list[Path]:
-    return [_OURS, *filter(None, [context.options.beside])]
+    return [_OURS, *(path.absolute() for path in [context.options.beside] if path)]
 
 
 async def _call_in_a_loop(port: int, request: Callable[[], bytes], until: float) -> int:
