@@ -37,7 +37,7 @@ export class Signer {
       throw new UsageError(`namespace "${namespace}": give 1 to 64 of A-Z a-z 0-9 _ . -`)
     }
     if (!("key" in options) && namespace !== "default") {
-      throw new UsageError(`namespace "${namespace}": an open gateway has the namespace "default" only; ${KEY_REMEDY}`)
+      throw new UsageError(`namespace "${namespace}": development mode has the namespace "default" only; ${KEY_REMEDY}`)
     }
     // A build, as with Next.js, often lacks the variable and signs nothing. So only the use of the key fails.
     const missing = { load: () => Promise.reject(new UsageError(noValue("key", key, "for development mode"))) }
@@ -61,9 +61,9 @@ export class Signer {
     const claims = { ...this.#claims(bearerOf(user), options, TOKEN), ephemeral: ephemeral ? true : undefined }
     if (this.#key) return signed(claims, await this.#key.load(), TOKEN)
     if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
-      throw new UsageError(`a token for an open gateway has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
+      throw new UsageError(`a token for development has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
-    if (claims.presence_keep || claims.presence_visible_in || claims.presence_literal) throw new UsageError(`a token for an open gateway has no keep and no visibleIn; ${KEY_REMEDY}`)
+    if (claims.presence_keep || claims.presence_visible_in || claims.presence_literal) throw new UsageError(`a token for development has no keep and no visibleIn; ${KEY_REMEDY}`)
     return `dev:${claims.sub}`
   }
 

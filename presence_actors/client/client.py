@@ -142,9 +142,9 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
         urls: One or more gateways, such as ``ws://127.0.0.1:4000``. The client discovers the others
             from the first. If a gateway is lost, the session resumes on the next one, and other
             clients see no change.
-        token: The client's identity: a signed token, or ``dev:NAME`` for an open gateway on
-            loopback. A function is called for each connection, and again before a token expires; it
-            must be async if it waits for anything. It raises `LoggedOut` to end the client.
+        token: The client's identity: a signed token, or ``dev:NAME`` in development mode. A
+            function is called for each connection, and again before a token expires; it must be
+            async if it waits for anything. It raises `LoggedOut` to end the client.
         device: The kind of device: ``desktop``, ``mobile``, ``web`` or a custom name.
         status: The initial status of the device: ``online``, ``away`` or ``dnd``.
         encoding: The frame encoding: ``json``, or ``msgpack``, which is a quarter smaller.

@@ -50,14 +50,14 @@ __all__ = [
     "mint_permit",
 ]
 
-#: The prefix of a user's token at an open gateway.
+#: The prefix of a user's token in development mode.
 OPEN_PREFIX: Final = "dev:"
-#: The prefix of an app server's token at an open gateway. Grants every scope.
+#: The prefix of an app server's token in development mode. Grants every scope.
 OPEN_SERVER_PREFIX: Final = "dev-server:"
 TOKEN_CHARACTERS_MAX: Final = 8 * 1024
 #: Fits 1,000 UUIDs, and leaves room for the rest of a 64 kB frame.
 PERMIT_CHARACTERS_MAX: Final = 60 * 1024
-#: For all that an open gateway cannot do.
+#: For all that development mode cannot do.
 KEY_REMEDY: Final = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 #: The lists that apply to an invisible user. No refusal would tell that one has lost its pattern.
 _WHILE_HIDDEN: Final = ("keep", "visible_in")
@@ -105,21 +105,21 @@ def mint(  # noqa: PLR0913  # one for each claim
     if key is None:
         if namespace != DEFAULT_NAMESPACE:
             raise UsageError(
-                f"namespace {namespace!r}: an open gateway has the namespace "
+                f"namespace {namespace!r}: development mode has the namespace "
                 f"{DEFAULT_NAMESPACE!r} only",
                 remedy=KEY_REMEDY,
             )
         if permissions or token_id:
             raise UsageError(
-                "a token for an open gateway has no permissions and no id", remedy=KEY_REMEDY
+                "a token for development has no permissions and no id", remedy=KEY_REMEDY
             )
         if ephemeral:
-            raise UsageError("a token for an open gateway cannot be ephemeral", remedy=KEY_REMEDY)
+            raise UsageError("a token for development cannot be ephemeral", remedy=KEY_REMEDY)
         if profile:
-            raise UsageError("a token for an open gateway has no profile", remedy=KEY_REMEDY)
+            raise UsageError("a token for development has no profile", remedy=KEY_REMEDY)
         if any(kept):
             raise UsageError(
-                "a token for an open gateway has no keep and no visible_in", remedy=KEY_REMEDY
+                "a token for development has no keep and no visible_in", remedy=KEY_REMEDY
             )
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
     if ephemeral:

@@ -102,8 +102,8 @@ def token(  # noqa: PLR0913  # each is an option
     )
     if key is None:
         console(stderr=True).print(
-            f"no key (${KEY_VARIABLE} or --key-file): this token is valid only at an "
-            "open gateway on this machine"
+            f"no key (${KEY_VARIABLE} or --key-file): this token is valid only in "
+            "development mode (--dev)"
         )
     print(bearer, flush=True)  # noqa: T201  # for `$(...)`
 

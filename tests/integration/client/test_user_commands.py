@@ -190,7 +190,7 @@ def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) 
     """The key comes from the environment, or from a file that only its owner can read."""
     ran = run_here("token", "alice", PRESENCE_STATE_DIR=str(tmp_path / "state"))
     assert (ran.returncode, ran.stdout) == (0, "dev:alice\n")
-    assert "open gateway" in ran.stderr
+    assert "--dev" in ran.stderr
     ran = run_here("token", "alice", "--ns", "shop", PRESENCE_JWT_KEY=KEY)
     identity = TokenVerifier(KEY.encode()).verify(ran.stdout.strip())
     assert (identity.user, identity.namespace) == ("alice", "shop")

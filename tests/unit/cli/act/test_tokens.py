@@ -106,5 +106,5 @@ def test_a_profile_is_signed_only_with_a_key_and_where_it_can_show():
     assert verifier.verify(token).profile == verifier.verify_permit(permit).profile == profile
     with pytest.raises(UsageError, match="name a room to join"):
         run(f"permit {options} --watch a")
-    with pytest.raises(UsageError, match="open gateway has no profile"):
+    with pytest.raises(UsageError, match="for development has no profile"):
         run("token alice --profile name=Al")

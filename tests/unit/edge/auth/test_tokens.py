@@ -363,5 +363,5 @@ def test_the_rooms_in_which_she_stays_visible_are_patterns_only_in_a_token() -> 
     assert verifier.verify(mint("eve", key=KEY, keep=["hall"])).visible_in is None
     with pytest.raises(UsageError, match="shows her in 'b', but does not open it"):
         mint_permit("eve", key=KEY, join=["a"], visible_in=["b"])
-    with pytest.raises(UsageError, match="open gateway has no keep and no visible_in"):
+    with pytest.raises(UsageError, match="for development has no keep and no visible_in"):
         mint("eve", key=None, visible_in=["b"])
