@@ -294,7 +294,8 @@ class EdgeServer:
             self._driver.abuse.report_address(over.name, address)
             return refusal(over.err)
         try:
-            return await handler(request.clone(remote=address))
+            is_direct = address == request.remote
+            return await handler(request if is_direct else request.clone(remote=address))
         except web.HTTPException as error:
             if error.status < 400:  # noqa: PLR2004  # no error
                 raise
