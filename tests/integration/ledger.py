@@ -55,7 +55,13 @@ class Kinds:
 
     def _has_triggers(self, user, count):
         async def read(kit):
-            return len([one async for one in kit.triggers(user=user)])
+            # Right after a start, the list says that it is not complete.
+            async with asyncio.timeout(5):
+                while True:
+                    listed = kit.triggers(user=user)
+                    found = [one async for one in listed]
+                    if listed.complete:
+                        return len(found)
 
         return self._has(read, count)
 
