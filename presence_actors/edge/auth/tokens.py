@@ -16,7 +16,6 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Final, NamedTuple, Self
 
 import jwt
@@ -84,6 +83,8 @@ _HAS_KEY: Final = (
 PERMITS_PER_SECOND_MAX: Final = 500
 #: A long permit counts once more for each of these, since every name in it is checked.
 _CHARACTERS_PER_PERMIT: Final = 1024
+#: The tokens of backends that are kept parsed. Each use still checks the signature and the claims.
+_BACKEND_TOKENS_MAX: Final = 256
 
 
 class _Signed(NamedTuple):
@@ -151,6 +152,8 @@ class TokenVerifier:
         self._caches = [cache for cache in caches if cache is not None]
         self._issuers = [] if issuer is None else [issuer]
         self._is_open = is_open
+        #: A backend shows the same token with each call. A user's could outlast her erasure here.
+        self._of_backends: dict[str, _Signed] = {}
         #: How many tokens `verify` has "checked" and "accepted".
         self.counts: Counter[str] = Counter()
         if idp is not None and public_keys and idp.jwks == public_keys:
@@ -223,14 +226,20 @@ class TokenVerifier:
             return _dev_identity(token)
         if token.startswith((OPEN_PREFIX, OPEN_SERVER_PREFIX)):
             raise TokenRefused(ErrorCode.UNAUTHORIZED, _HAS_KEY)
-        payload, provider = self._verified(token, "token", TOKEN_CHARACTERS_MAX, self._provider)
+        signed = self._of_backends.get(token) or _parsed(token, "token", TOKEN_CHARACTERS_MAX)
+        payload, provider = self._verified(signed, "token", self._provider)
         with naming_the_claim("token"):
             payload = _mended(payload)
             if provider is not None:
                 return provider.identity(payload)
             claims = msgspec.json.decode(payload, type=Claims)
             claims.check("token", audiences=[AUDIENCE], issuers=self._issuers)
-            return claims.identity(is_open=self._is_open)
+            identity = claims.identity(is_open=self._is_open)
+        if identity.scopes:
+            if len(self._of_backends) >= _BACKEND_TOKENS_MAX:
+                self._of_backends.clear()
+            self._of_backends[token] = signed
+        return identity
 
     def verify_permit(self, token: str) -> Permit:
         """Return what a permit opens, and for which user.
@@ -244,23 +253,16 @@ class TokenVerifier:
                 "this gateway has no key for permits; leave the permit out, or start the gateway "
                 "with --jwt-key-file or --jwt-public-keys",
             )
-        payload, _ = self._verified(token, "permit", PERMIT_CHARACTERS_MAX, None)
+        payload, _ = self._verified(_parsed(token, "permit", PERMIT_CHARACTERS_MAX), "permit", None)
         with naming_the_claim("permit"):
             claims = msgspec.json.decode(_mended(payload), type=Claims)
             claims.check("permit", audiences=[PERMIT_AUDIENCE], issuers=self._issuers)
             return claims.permit()
 
     def _verified(
-        self, token: str, kind: str, characters_max: int, provider: Provider | None
+        self, signed: _Signed, kind: str, provider: Provider | None
     ) -> tuple[bytes, Provider | None]:
         """Verify the signature. Return the payload, and `provider` if it has signed the token."""
-        if len(token) > characters_max:
-            raise TokenRefused(
-                ErrorCode.UNAUTHORIZED,
-                f"the {kind} has {len(token)} characters; at most {characters_max} are allowed",
-            )
-        if (signed := _parsed(token)) is None:
-            raise _not_valid(kind)
         if signed.is_by(self._secrets):
             return signed.payload, None
         if provider is not None and signed.is_by(provider.secrets):
@@ -416,14 +418,18 @@ def _not_valid(kind: str) -> TokenRefused:
     )
 
 
-@lru_cache(maxsize=16)  # A backend shows the same token with each call.
-def _parsed(token: str) -> _Signed | None:
+def _parsed(token: str, kind: str, characters_max: int) -> _Signed:
     """Return the parts of a well-formed token. They are read once, whatever the number of keys."""
+    if len(token) > characters_max:
+        raise TokenRefused(
+            ErrorCode.UNAUTHORIZED,
+            f"the {kind} has {len(token)} characters; at most {characters_max} are allowed",
+        )
     with contextlib.suppress(*_PARSE_ERRORS):
         parts = jwt.api_jws.decode_complete(token, options={"verify_signature": False})
         text = token.rpartition(".")[0].encode()
         return _Signed(parts["header"], parts["payload"], parts["signature"], text)
-    return None
+    raise _not_valid(kind)
 
 
 def _mended(payload: bytes) -> bytes:

@@ -365,3 +365,12 @@ def test_the_rooms_in_which_she_stays_visible_are_patterns_only_in_a_token() -> 
         mint_permit("eve", key=KEY, join=["a"], visible_in=["b"])
     with pytest.raises(UsageError, match="for development has no keep and no visible_in"):
         mint("eve", key=None, visible_in=["b"])
+
+
+def test_only_a_backends_token_is_kept_and_it_still_expires(monkeypatch) -> None:
+    verifier, backends = TokenVerifier(KEY), forge({**CLAIMS, "scope": "presence:read"})
+    for token in (backends, backends, forge(CLAIMS)):
+        assert verifier.verify(token).user == "alice"
+    assert [*verifier._of_backends] == [backends]
+    monkeypatch.setattr(time, "time", lambda: FUTURE)
+    assert refusal(backends, verifier).code is ErrorCode.TOKEN_EXPIRED
