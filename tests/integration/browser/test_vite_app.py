@@ -39,7 +39,8 @@ async def test_renewed_tokens_and_a_restart_of_the_backend_go_unnoticed(browser_
         aiohttp.ClientSession() as http,
         http.ws_connect(f"{app.server.url}/ws", protocols=["presence.v1.json"]) as bob,
     ):
-        await bob.send_json({"type": "hello", "token": app.server.token("bob")})
+        bobs = app.server.token("bob", join=["team"], users=["alice"])
+        await bob.send_json({"type": "hello", "token": bobs})
         await bob.send_json({"type": "set", "topic": "team"})
         await bob.send_json({"type": "sub", "topics": ["team"], "users": ["alice"]})
         await page.open(f"{app.url}/index.html")

@@ -13,6 +13,8 @@ import pytest
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Connected, Event, Join, Leave, Status, Update, View
+from presence_actors.core.grants import Scope
+from presence_actors.signing.tokens import mint
 from tests.integration.cli.conftest import Operator, error_lines
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.receiver import WebhookReceiver
@@ -23,7 +25,7 @@ WEBHOOK_KEY = b"k" * 32
 STEP_SECONDS = 30
 #: Longer than `unreachable_after_ms`, so that a zone that is missed would show.
 SILENCE_SECONDS = 4
-SERVER = {"Authorization": "Bearer dev-server:backend"}
+TOKEN_KEY = b"t" * 32
 MEMBERS = ("alice", "bob", "carol", "dave")
 
 
@@ -41,7 +43,9 @@ class Page:
             "4100": str(port + 4),
             "4150": str(port + 6),
             "secret": str(folder / "secret"),
+            "jwt.key": str(folder / "jwt.key"),
         }
+        write_secret(folder / "jwt.key", TOKEN_KEY)
         write_secret(folder / "secret", b"ab" * 32)
         write_secret(folder / "hook", WEBHOOK_KEY)
         self._up = ["--port", str(port), "--shards", "4", "--knob", "webhook_debounce=300ms"]
@@ -50,7 +54,7 @@ class Page:
     async def run(self, command: str, *more: str) -> subprocess.CompletedProcess[str]:
         """Run a command, which must succeed."""
         name, *words = (self._words.get(word, word) for word in command.split())
-        common = ["--dev", *self._up] if name == "up" else []
+        common = self._up if name == "up" else []
         done = await asyncio.to_thread(self.operator.run, name, *common, *words, *more)
         assert done.returncode == 0, done.stdout + done.stderr
         return done
@@ -75,7 +79,8 @@ class Member:
 @contextlib.asynccontextmanager
 async def member(url: str, user: str) -> AsyncIterator[Member]:
     """Yield a member that has joined."""
-    async with connect(url, f"dev:{user}", timeout_s=STEP_SECONDS) as client:
+    token = mint(user, key=TOKEN_KEY, join=["lobby"], users=[*MEMBERS, "erin"])
+    async with connect(url, token, timeout_s=STEP_SECONDS) as client:
         one = Member(client)
         one.lobby = await client.join("lobby")
         one.watch = await client.watch([*MEMBERS, "erin"])
@@ -100,8 +105,9 @@ async def until(condition) -> None:
 
 async def http(method: str, url: str, path: str) -> dict[str, object]:
     """Send a request as an app server, and return the answer."""
+    headers = {"Authorization": f"Bearer {mint('app', key=TOKEN_KEY, scopes=[Scope.PRIVACY])}"}
     async with (
-        aiohttp.ClientSession(headers=SERVER, raise_for_status=True) as session,
+        aiohttp.ClientSession(headers=headers, raise_for_status=True) as session,
         session.request(method, f"http{url.removeprefix('ws')}/v1/users/{path}") as response,
     ):
         return await response.json()
@@ -111,7 +117,7 @@ async def take_over(page: Page, receiver: WebhookReceiver) -> None:
     """Follow the page with four members, and restart the new zone afterwards."""
     start_old, start_new, drain, retire, down, status = page.commands
     await page.run(start_old)
-    async with connect(page.old_url, "dev:erin") as erin:
+    async with connect(page.old_url, mint("erin", key=TOKEN_KEY)) as erin:
         await erin.set_intent("invisible")
     await http("PUT", page.old_url, "erin/hidden-from/eve")
     async with contextlib.AsyncExitStack() as stack:

@@ -104,7 +104,7 @@ def tries_the_commands(newcomer: Newcomer, block: str) -> None:
     """Run the commands between `up` and `down`, each in its own terminal."""
     commands = [line.split() for line in re.findall(r"(?m)^\$ (presence [^#\n]*)", block)]
     up, watch, join, choose, status, down = commands
-    assert (up[1:], down[1:]) == (["up"], ["down"])
+    assert (up[1:], down[1:]) == (["up", "--dev"], ["down"])
     with newcomer.runs_on(*watch) as watched:
 
         def sees(pattern: str) -> None:
