@@ -44,6 +44,7 @@ class Watcher:
     joined_at: dict[str, int] = field(default_factory=dict)
     texts: dict[str, int] = field(default_factory=dict)
     statuses: dict[str, object] = field(default_factory=dict)
+    since: dict[str, int] = field(default_factory=dict)
     #: Earlier cursors, by room.
     cursors: dict[str, list[str]] = field(default_factory=dict)
 
@@ -63,7 +64,8 @@ class Watcher:
                 goes_back = (
                     previous.intent and not entry.intent and entry.key not in departures.hid_at
                 )
-                is_same = entry.intent == previous.intent
+                has_returned = entry.since > previous.since and entry.key in departures.hid_at
+                is_same = entry.intent == previous.intent and not has_returned
                 return self._check_version(entry, least=int(is_same or bool(goes_back)))
             case LeaveHappened(entry=entry):
                 if entry.ref not in self.shown:
@@ -75,17 +77,21 @@ class Watcher:
                 if gone < self.joined_at[entry.ref] - LATE_MS:
                     return "leave of an entry that has not ended"
             case StatusHappened(status=frame):
-                return self._check_status(frame)
+                return self._check_status(frame, departures)
             case _:
                 pass
         return ""
 
-    def _check_status(self, frame: StatusFrame) -> str:
+    def _check_status(self, frame: StatusFrame, departures: Departures) -> str:
         before = self.texts.get(frame.user, 0)
         number = int(frame.text or before)
         self.texts[frame.user] = max(before, number)
         shown = (frame.status, frame.devices, frame.text, frame.last_seen, frame.as_of is None)
-        if shown == self.statuses.get(frame.user):
+        # A watcher that has missed a short hiding learns only that she has come again.
+        since = self.since.get(frame.user, 0)
+        has_returned = (frame.since or 0) > since and frame.user in departures.hid_at
+        self.since[frame.user] = frame.since or 0
+        if shown == self.statuses.get(frame.user) and not has_returned:
             return "duplicate status"
         self.statuses[frame.user] = shown
         return "intent older than the previous one" if number < before else ""

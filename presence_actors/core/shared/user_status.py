@@ -27,6 +27,7 @@ import msgspec
 from crdt import Row
 from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.entries import Activities, EntryStatus, IntentStatus, Meta
+from presence_actors.core.epochs import hidden_until
 from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
@@ -127,6 +128,7 @@ def fold_user(
             reachable.append(row)
         else:
             doubts[row] = as_of
+    shown_from = _shown_from(records, wall)
     if reachable:
         best = max([entry_status(row.status) for row in reachable])
         status = intent.status or best.word
@@ -136,12 +138,14 @@ def fold_user(
             on_rule(
                 StatusRule.DEVICE, [one for one in reachable if entry_status(one.status) is best]
             )
-        return _present(user, UserStatus(status), reachable, intent, timed)
+        return _present(user, UserStatus(status), reachable, intent, timed, shown_from)
     if doubts:
         visible, as_of = list(doubts), max(doubts.values())
         if on_rule is not None:
             on_rule(StatusRule.UNREACHABLE, visible)
-        return _present(user, UserStatus.UNREACHABLE, visible, intent, timed, as_of=as_of)
+        return _present(
+            user, UserStatus.UNREACHABLE, visible, intent, timed, shown_from, as_of=as_of
+        )
     if not is_synced:
         if on_rule is not None:
             on_rule(StatusRule.NOT_SYNCED, [])
@@ -189,12 +193,21 @@ def _gone(records: list[Row], intent: IntentValue) -> Goodbye:
     return Goodbye(at, reason, intent.text, intent.emoji, intent.until)
 
 
+def _shown_from(records: list[Row], wall: WallMs) -> WallMs:
+    """Return the end of the last `invisible`, which the holder of an entry may have missed."""
+    for row in records:
+        if row.key[2] == INTENT_KEY and row.live:
+            return hidden_until(row, wall)
+    return WallMs(0)
+
+
 def _present(
     user: UserId,
     status: UserStatus,
     rows: list[Row],
     intent: IntentValue,
     timed: Sequence[TimedActivity],
+    shown_from: WallMs,
     *,
     as_of: WallMs | None = None,
 ) -> StatusFrame:
@@ -207,7 +220,7 @@ def _present(
         devices=devices,
         text=intent.text,
         emoji=intent.emoji,
-        since=min([value.since for value in values]),
+        since=max(min([value.since for value in values]), shown_from),
         as_of=as_of,
         idle_devices=_idle_among(devices, rows, values) if len(devices) > 1 else _NO_DEVICES,
         activities=_joined(timed, [value for value in values if value.meta]),

@@ -75,6 +75,12 @@ def test_a_present_user_has_devices_and_the_earliest_start() -> None:
     )
 
 
+@pytest.mark.parametrize("doubts", [{}, {"web": 20}])
+def test_an_entry_whose_holder_has_missed_a_hiding_shows_no_earlier_time(doubts) -> None:
+    ended = intent(status="invisible", until=50)
+    assert fold([own("web", since=7)], [ended], doubts=doubts).since == WALL + 50
+
+
 @pytest.mark.parametrize("chosen", ["away", "dnd"])
 def test_an_intent_overrides_the_devices_until_it_expires(chosen: str) -> None:
     assert fold([own(status=EntryStatus.ONLINE)], [intent(status=chosen)]).status == chosen
