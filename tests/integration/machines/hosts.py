@@ -42,15 +42,17 @@ def steps(page: str, heading: str) -> list[str]:
     ]
 
 
-def download_wheels(folder: Path) -> None:
+def download_wheels(folder: Path, source: Path = ROOT) -> None:
     """Download the locked versions of what the service, its build and Ray's jobs need."""
-    pins = re.findall(r"(?m)^([\w.-]+)(?:\[.*\])?(==\S+)", text_of(ROOT / "requirements.lock"))
-    (folder / "pins").write_text("\n".join(map("".join, pins)))
-    project = tomllib.loads(text_of(ROOT / "pyproject.toml"))
+    pins = re.findall(r"(?m)^([\w.-]+)(?:\[.*\])?(==\S+)", text_of(source / "requirements.lock"))
+    (listed := folder / ("pins" if source == ROOT else "other-pins")).write_text(
+        "\n".join(map("".join, pins))
+    )
+    project = tomllib.loads(text_of(source / "pyproject.toml"))
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     needed.append("ray[default]")
     pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON]
-    subprocess.run([*pip, "download", "-qq", "-c", "pins", *needed], cwd=folder, check=True)
+    subprocess.run([*pip, "download", "-qq", "-c", listed, *needed], cwd=folder, check=True)
 
 
 def copy_project(folder: Path) -> None:

@@ -28,7 +28,7 @@ from presence_actors.signing.names import Prefix
 from presence_actors.signing.tokens import mint
 from tests.integration.machines.app import App, eventually
 from tests.integration.machines.conftest import require, require_programs
-from tests.integration.machines.hosts import Laptop, Server, steps
+from tests.integration.machines.hosts import Laptop, Server, download_wheels, steps
 from tests.integration.machines.zone import WEBHOOK_PORT
 from tests.integration.nginx import self_signed
 from tests.packages import RELEASE, source_of
@@ -168,11 +168,12 @@ async def live_through(events: dict[str, list[str]], server: Server, laptop: Lap
 
 
 def test_the_page_sets_up_a_server_that_holds_5000_clients(
-    hosts_folder: Path, wheels: Path, cgroup: Path, monkeypatch: pytest.MonkeyPatch
+    hosts_folder: Path, wheels: Path, cgroup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_programs("nginx", "systemctl", "apt-get", "pgrep")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    download_wheels(wheels, source_of(RELEASE, tmp_path))
     with Network(hosts_folder) as network:
         server, laptop = SystemdServer(network, wheels, cgroup), Laptop(network)
         certificate, _ = self_signed(server.machine.disk, "presence.example")
