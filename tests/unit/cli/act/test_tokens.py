@@ -33,7 +33,7 @@ def run(line: str) -> str:
 @pytest.mark.slow
 def test_the_options_become_patterns_in_a_token_and_names_in_a_permit():
     options = "alice --key-file key --join a* --watch b --say c --watch-user d --id t-1"
-    token = TokenVerifier(KEY).verify(run(f"token {options}"))
+    token = TokenVerifier(KEY).verify(run(f"token {options} --patterns"))
     permit = TokenVerifier(KEY).verify_permit(run(f"permit {options}"))
     rest = {"watch": Names(("b",)), "say": Names(("c",)), "users": Names(("d",))}
     assert token.grants == Grants(join=Names(prefixes=("a",)), **rest)
