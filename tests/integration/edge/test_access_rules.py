@@ -199,6 +199,8 @@ async def test_last_seen_is_for_everybody_or_nobody() -> None:
         await api.until(f"GET {path}", private.__eq__)
         await api.until(alice, lambda body: "last_seen" not in body["users"][0], token=BOB)
         await api.done(f"PUT {path}", {"last_seen": "everybody"})
+        await api.done("PUT /v1/users/alice/presence/phone", {})
+        await api.done("DELETE /v1/users/alice/presence/phone")
         await api.until(alice, lambda body: "last_seen" in body["users"][0], token=BOB)
         assert (await api.ask(f"PUT {path}", {"last_seen": "friends"}))[0] == 400
 

@@ -257,6 +257,7 @@ def test_the_page_shows_the_files_of_the_desk():
 
 
 @each_app("python", "typescript", "readme")
+@pytest.mark.filterwarnings("ignore:read_webhook has skipped")
 def test_a_lock_is_released_only_by_its_own_trigger(server, route, app, staging):
     for agent in ("alice", "bob"):
         app.lock("101", agent)
@@ -309,6 +310,7 @@ def test_the_route_answers_before_its_message_has_failed(capfd, server, route, a
 
 
 @each_app("python", "typescript")
+@pytest.mark.filterwarnings("ignore:read_webhook has skipped")
 def test_a_namesake_in_another_namespace_takes_no_ticket(server, route, app, staging):
     with server.connect("ann"):
         route.until("ann", "online")

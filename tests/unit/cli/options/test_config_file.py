@@ -303,7 +303,7 @@ def test_a_duration_needs_a_unit_unless_it_is_zero_or_its_name_has_one():
         "[settings]\ngrace_connection = 20"
     )
     FILE.write_text("[settings]\nresend_ms = 400\nflush = '4ms'\npulse = 0")
-    check = f"config check --dev --config {FILE}".split()
+    check = f"config show --dev --config {FILE}".split()
     assert run_here(*check, PRESENCE_KNOB_DRIFT_MS_MAX="900").returncode == 0
     for result in (
         run_here(*check, "--knob", "auto-away=20"),
