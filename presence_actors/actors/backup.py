@@ -28,7 +28,7 @@ from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.shared.rules import TRIGGER, is_marker, is_on, is_trigger
 from presence_actors.core.shared.triggers import without_progress
-from presence_actors.core.stored import Restored, ShardChanges, StoredShard
+from presence_actors.core.stored import Restored, ShardChanges, StoredRoll, StoredShard
 from presence_actors.core.values import NOTIFIED_KEY
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
@@ -150,7 +150,7 @@ def read_backup(path: Path) -> list[StoredShard]:
     """
     try:
         with opened_to_read(path) as database:
-            shards, damage = read_content(database)
+            shards, damage, _ = read_content(database)
     except FileDamaged as error:
         shards, damage = [], str(error)
     except DiskError as error:
@@ -209,6 +209,7 @@ def leave_in_folder(backup: list[StoredShard], folder: Path, zone: str) -> None:
                             to_report_anew(row, wall) for row in without_progress(one.records)
                         ]
                         file.write([ShardChanges(one.key, records, one.vector, one.sessions)])
+                    file.write([], roll=StoredRoll(is_restored=True))
                     file.sync()
                 # No worker loads this file as its own, so each record gets a new stamp. Otherwise
                 # a peer that has the original of a changed record would never receive the change.

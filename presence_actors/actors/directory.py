@@ -170,6 +170,8 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     host: str
     #: None until the worker has started for the first time.
     link_address: tuple[str, int] | None
+    #: The machine on which it runs, if it keeps a roll.
+    witness_at: str = ""
 
 
 class GatewayEntry(msgspec.Struct, frozen=True):
@@ -220,6 +222,17 @@ class Change(msgspec.Struct, frozen=True):
         )
 
 
+class BackupState(msgspec.Struct, frozen=True):
+    """What the service knows of the home of its backups."""
+
+    #: When the newest backup there began; None if none is known.
+    newest: WallMs | None = None
+    #: Why the last call to it has failed; empty if it has not.
+    trouble: str = ""
+    #: Whether a backup may be marked as having all records. Until it is not, no write is confirmed.
+    is_sealed: bool = False
+
+
 class Overview(Portable, frozen=True):
     """What a supervisor wants, and how far it has got."""
 
@@ -256,6 +269,7 @@ class Directory(Portable, frozen=True):
     avoided: dict[str, str] = msgspec.field(default_factory=dict)
     #: {seat that was stopped for a move: the machine to which its file goes}, until it runs again.
     destinations: dict[NodeName, str] = msgspec.field(default_factory=dict)
+    backups: BackupState = BackupState()
 
     def seat_names(self) -> list[NodeName]:
         """Return the names of all seats, workers first."""
@@ -287,7 +301,7 @@ def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
 
 
 def cluster_changed(directory: Directory) -> ClusterChanged:
-    """Convert the directory to an event for machines: names and addresses, no incarnations."""
+    """Convert the directory to an event for machines."""
     return ClusterChanged(
         [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
         {entry.name: entry.url for entry in directory.gateways},
@@ -296,6 +310,8 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
         reports=list(directory.zones),
         layout=directory.layout,
         roster=directory.roster,
+        witnesses={one.node: one.witness_at for one in directory.workers if one.witness_at},
+        is_sealed=directory.backups.is_sealed,
     )
 
 
@@ -355,6 +371,8 @@ class Description(Portable, frozen=True):
     lease_ms: int = 0
     #: Gateways: the replaced ones that have lapsed for good, by this one's count.
     lapsed: tuple[NodeId, ...] = ()
+    #: Workers: whether they save the others' custodies, which those of 0.5.0 do not.
+    keeps_roll: bool = False
 
 
 class LeaseAnswer(Portable, frozen=True):

@@ -10,6 +10,7 @@ from presence_actors.actors.portable import Portable
 from presence_actors.actors.release import Release
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import Custody
 
 #: The service name in the handshake of peer links. It is the same in every zone.
 SERVICE: Final = "presence"
@@ -42,6 +43,17 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
     is_handover: bool = False
 
 
+class Remembered(msgspec.Struct, frozen=True):
+    """What a start has learnt of earlier runs, from places that outlast the machines."""
+
+    #: The rolls of the state folder, of Ray's head and of the backups (`core.replica.roll`).
+    roll: tuple[Custody, ...] = ()
+    #: False if there are backups, or their home has not answered.
+    may_be_new: bool = True
+    #: As in `BackupState`.
+    is_sealed: bool = False
+
+
 class Settings(Portable, frozen=True, kw_only=True):
     """The cluster's configuration and secrets.
 
@@ -64,6 +76,7 @@ class Settings(Portable, frozen=True, kw_only=True):
     allowed_origins: tuple[str, ...] = ()
     #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.
     ended: WallMs | None = None
+    remembered: Remembered = Remembered()
     #: Every webhook request (`config.webhook`) is signed with each of these keys.
     webhook_keys: tuple[Secret, ...] = ()
     #: The absolute path of the data folder; None if records are kept in memory only.
@@ -116,6 +129,7 @@ def generation_of(settings: Settings) -> str:
         settings,
         config=msgspec.structs.replace(settings.config, nodes=1, workers=1, gateways=1, replicas=1),
         allowed_origins=tuple(sorted({*settings.allowed_origins})),
+        remembered=Remembered(),
         key_files={},
         file_keys=(),
         has_own_environment=False,

@@ -14,7 +14,7 @@ from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, 
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said, Verdict
 from presence_actors.core.online import Occupant, Sources
-from presence_actors.core.stored import Restored, ShardChanges, ShardKey
+from presence_actors.core.stored import Restored, ShardChanges, ShardKey, StoredRoll
 from presence_actors.core.vocabulary import (
     Entry,
     Err,
@@ -128,6 +128,8 @@ class Save(msgspec.Struct, frozen=True, tag=True):
     cleared: list[ShardKey] = []
     #: Whether to wait for the disk, so that this save and all before it survive a loss of power.
     syncs: bool = False
+    #: Replaces the file's roll.
+    roll: StoredRoll | None = None
 
 
 class Discard(msgspec.Struct, frozen=True, tag=True):

@@ -28,7 +28,7 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
-from presence_actors.core.stored import StoredShard
+from presence_actors.core.stored import ShardKey, StoredRoll, StoredShard
 from presence_actors.core.vocabulary import Broadcast, ClientMessage, Identity, Talk
 
 __all__ = [
@@ -93,6 +93,10 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     roster: Roster | None = None
     #: The rosters of the other zones, filled in like `zones`.
     rosters: dict[ZoneId, Roster | None] = {}
+    #: {newest incarnation of a worker that keeps a roll: the machine on which it runs}.
+    witnesses: dict[NodeId, str] = {}
+    #: Whether a backup may still be marked as complete, so that no write may be confirmed.
+    is_sealed: bool = False
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):
@@ -133,6 +137,9 @@ class DiskRead(msgspec.Struct, frozen=True, tag=True):
     is_own_read: bool = True
     #: In the first read: whether a file was damaged, missing or out of reach.
     is_partial: bool = False
+    #: The roll in the worker's file, and that of each other file with the shards it has in full.
+    roll: StoredRoll | None = None
+    other_rolls: list[tuple[StoredRoll, list[ShardKey]]] = []
 
 
 class OpenRequested(msgspec.Struct, frozen=True, tag=True):

@@ -12,7 +12,7 @@ In one tick, a process sends each other process at most one frame (`wire.peer`),
 * `Loan` passes revocations between two gateways, through any worker.
 * `Detour` takes a frame round a broken link, through a third worker.
 * Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
-  `HandoverAck` asks for the next.
+  `HandoverAck` asks for the next. `RollCall` says whose files have the confirmed writes.
 * Workers of different zones: `ZoneReport` lists the workers of a zone.
 
 A receiver skips fields that it does not know, so a later release may add fields with defaults.
@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection
-from typing import Annotated, Final
+from typing import Annotated, Final, NewType
 
 import msgspec
 from msgspec.structs import replace
@@ -52,14 +52,18 @@ __all__ = [
     "Body",
     "Broadcasts",
     "Changed",
+    "Claim",
+    "Custody",
     "Detour",
     "ErasureReport",
+    "FoundFile",
     "GatewayReport",
     "GossipAck",
     "GossipDelta",
     "GossipPromise",
     "Handover",
     "HandoverAck",
+    "Keeper",
     "Layout",
     "Lease",
     "Loan",
@@ -69,6 +73,7 @@ __all__ = [
     "Position",
     "Reach",
     "Refusal",
+    "RollCall",
     "Roster",
     "Said",
     "Segment",
@@ -367,6 +372,55 @@ class FileEnd(msgspec.Struct, frozen=True, array_like=True):
     replicas: int
 
 
+#: An incarnation of a worker, as the writer of a file (`core.replica.roll`).
+Keeper = NewType("Keeper", str)
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True):
+    """A keeper's word on one of its shards."""
+
+    #: Each write that it has confirmed is in all files of one of these sets.
+    copies: tuple[tuple[Keeper, ...], ...]
+    #: It ends the shard's claims that were last renewed up to this time; 0 if it has not served.
+    outlives: _Number
+
+
+class Custody(msgspec.Struct, frozen=True):
+    """All that a keeper claims. Files and backups have this too, so a new field needs a default."""
+
+    keeper: Keeper
+    #: The zone's own time, in milliseconds.
+    at: _Number
+    #: Grows with the records in its file.
+    synced: _Number
+    shards: Annotated[int, msgspec.Meta(ge=1)]
+    claims: dict[ShardId, Claim]
+    #: The keepers of each of the zone's machines.
+    witnesses: tuple[tuple[Keeper, ...], ...]
+
+
+class RollCall(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """The sender's custody, and its answer to the receiver's (`core.replica.witnesses`)."""
+
+    custody: Custody
+    #: The time of a custody of the sender that the receiver is to sync, or a later one.
+    asks: _Number = 0
+    #: The time of this keeper's newest custody that the sender has synced on request.
+    receiver: Keeper | None = None
+    saved: _Number = 0
+
+
+class FoundFile(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a file that was read counts for."""
+
+    #: {keeper whose records it has: up to which `Custody.synced`}.
+    keepers: dict[Keeper, int]
+    #: The number of shards and the index of each shard that it has in full.
+    whole: list[tuple[int, ShardId]]
+    #: Whether it is a backup that an operator has put into the folder.
+    is_restored: bool = False
+
+
 class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """Records of a shard that the sender found on a disk (`core.replica.persistence`)."""
 
@@ -380,6 +434,9 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_partial: bool = False
     #: Without a number: the shards in the files that it has read.
     files: list[FileEnd] = []
+    #: Without a number: what those files count for, and the sender's roll.
+    found: list[FoundFile] = []
+    roll: list[Custody] = []
 
 
 class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -690,6 +747,7 @@ PeerMessage = (
     | GossipAck
     | Handover
     | HandoverAck
+    | RollCall
     | Beat
     | BeatAck
     | Loan

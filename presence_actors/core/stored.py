@@ -10,8 +10,17 @@ import msgspec
 from crdt import Key, Row, Rows, VersionVector
 from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import Custody, Keeper
 
-__all__ = ["Restored", "SessionNote", "Sessions", "ShardChanges", "ShardKey", "StoredShard"]
+__all__ = [
+    "Restored",
+    "SessionNote",
+    "Sessions",
+    "ShardChanges",
+    "ShardKey",
+    "StoredRoll",
+    "StoredShard",
+]
 
 
 class ShardKey(NamedTuple):
@@ -50,6 +59,14 @@ class StoredShard(msgspec.Struct, frozen=True):
     #: The file has every record that this vector covers, or a greater version of it, unless void.
     vector: VersionVector
     sessions: Sessions
+
+
+class StoredRoll(msgspec.Struct, frozen=True):
+    """What a file knows of all files (`core.replica.roll`). The fields are as in `FoundFile`."""
+
+    custodies: list[Custody] = []
+    keepers: dict[Keeper, int] = {}
+    is_restored: bool = False
 
 
 class ShardChanges(msgspec.Struct, frozen=True):

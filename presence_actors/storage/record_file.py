@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Self
 from msgspec.structs import replace
 
 from crdt import VersionVector
-from presence_actors.core.stored import ShardChanges, ShardKey, StoredShard
+from presence_actors.core.stored import ShardChanges, ShardKey, StoredRoll, StoredShard
 from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, translated_errors
 from presence_actors.storage.folders import replace_durably
@@ -51,6 +51,7 @@ class Content(NamedTuple):
 
     shards: list[StoredShard]
     damage: str | None
+    roll: StoredRoll | None = None
 
 
 def parts_of(path: Path) -> tuple[Path, Path]:
@@ -119,12 +120,15 @@ class RecordFile:
         cleared: Iterable[ShardKey] = (),
         *,
         syncs: bool = False,
+        roll: StoredRoll | None = None,
     ) -> None:
         """Delete the `cleared` shards and apply the changes, or raise `DiskError` and do none."""
         with self._transaction(syncs=syncs):
             for key in cleared:
                 tables.delete_shard(self._database, key)
             tables.write_changes(self._database, changes)
+            if roll is not None:
+                tables.write_roll(self._database, roll)
 
     def delete(self, key: ShardKey) -> None:
         """Delete a shard."""
@@ -145,10 +149,11 @@ class RecordFile:
             self._database.execute("VACUUM")
             self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
-    def is_empty(self) -> bool:
-        """Return whether the file has neither records nor sessions."""
+    def is_needless(self) -> bool:
+        """Return whether the file has neither records nor sessions, and no start will miss it."""
         with translated_errors():
-            return tables.is_empty(self._database)
+            is_named = tables.shard_keys(self._database) and tables.read_roll(self._database)
+            return tables.is_empty(self._database) and not is_named
 
     def is_in_place(self) -> bool:
         """Return whether the path still leads to this file. SQLite would not notice otherwise.
@@ -259,13 +264,19 @@ def read_content(
         except FileDamaged as error:
             damage = damage or str(error)
         on_progress()
+    roll = None
+    try:
+        with translated_errors():
+            roll = tables.read_roll(database)
+    except FileDamaged as error:
+        damage = damage or str(error)
     flaw = _flaw_of(database, keys)
     if invalid and not (damage or flaw):
         damage = f"invalid records: {', '.join(f'{n} {kind}' for kind, n in invalid.items())}"
     if flaw is not None:
         # Rows can be missing without an error, so no vector may claim that a shard is complete.
-        return Content([replace(one, vector=VersionVector()) for one in shards], damage or flaw)
-    return Content(shards, damage)
+        shards = [replace(one, vector=VersionVector()) for one in shards]
+    return Content(shards, damage or flaw, roll)
 
 
 def _flaw_of(database: sqlite3.Connection, keys: list[ShardKey]) -> str | None:

@@ -8,7 +8,7 @@ from hashlib import blake2b
 from itertools import compress, repeat
 from operator import itemgetter
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -28,22 +28,33 @@ from presence_actors.core.shared.rules import (
     is_rule,
     rule_key,
 )
-from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
+from presence_actors.core.stored import (
+    SessionNote,
+    Sessions,
+    ShardChanges,
+    ShardKey,
+    StoredRoll,
+    StoredShard,
+)
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 from presence_actors.runtime.gc_tuning import collector_paused
 from presence_actors.storage.errors import FileDamaged, FileTooNew
 
 __all__ = [
     "MIGRATIONS",
+    "decode_roll",
     "delete_shard",
+    "encode_roll",
     "is_current",
     "is_empty",
     "migrate",
+    "read_roll",
     "read_shard",
     "require_all_in",
     "shard_keys",
     "version_of",
     "write_changes",
+    "write_roll",
 ]
 
 # The schema and its versions.
@@ -124,6 +135,47 @@ def migrate(database: sqlite3.Connection, version: int) -> None:
             COMMIT;
             """
         )
+
+
+# The roll.
+#
+# It has a table and a version of its own, outside `MIGRATIONS`. Release 0.5.0 then still opens the
+# file, as it must if an upgrade is taken back.
+
+
+class _RollFormat(msgspec.Struct, frozen=True):
+    version: Literal[1]
+    roll: StoredRoll
+
+
+def encode_roll(roll: StoredRoll) -> bytes:
+    """Encode a roll as JSON: for a record file, a state folder, Ray's head or the backups."""
+    return msgspec.json.encode(_RollFormat(1, roll))
+
+
+def decode_roll(encoded: bytes) -> StoredRoll:
+    """Decode a roll, or raise `FileDamaged`."""
+    try:
+        return msgspec.json.decode(encoded, type=_RollFormat).roll
+    except (ValueError, TypeError) as error:
+        raise FileDamaged("its roll is invalid") from error
+
+
+def write_roll(database: sqlite3.Connection, roll: StoredRoll) -> None:
+    """Replace the roll within the caller's transaction."""
+    encoded = encode_roll(roll)
+    database.execute("CREATE TABLE IF NOT EXISTS roll (id INTEGER PRIMARY KEY, json BLOB, crc INT)")
+    database.execute("REPLACE INTO roll VALUES (1, ?, ?)", (encoded, crc32(encoded)))
+
+
+def read_roll(database: sqlite3.Connection) -> StoredRoll | None:
+    """Return a file's roll, if it has one, or raise `FileDamaged`."""
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'roll'").fetchall():
+        return None
+    match database.execute("SELECT json, crc FROM roll").fetchall():
+        case [(bytes(encoded), checksum)] if crc32(encoded) == checksum:
+            return decode_roll(encoded)
+    raise FileDamaged("its roll is invalid")
 
 
 # Writing and reading shards.

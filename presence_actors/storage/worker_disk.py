@@ -7,26 +7,25 @@ A file that is not read in full must not pass for an empty one, also at the next
 file stays in the folder under another name. And each file has a *witness*, an empty file beside it,
 which shows when it has been deleted.
 
-Some damage leaves valid files, and goes unnoticed unless another replica makes up for it:
-
-* A file is replaced by an intact older one, or by that of another service.
-* The folder is emptied, or a file is deleted together with its witness.
-* After a crash, the `-wal` file is lost or cut short. That costs the last 2 s.
-* A value changes in the tables `shards` or `sessions`, which have no checksums.
+An emptied folder, an intact older file and a lost `-wal` file show only by the roll
+(`core.replica.roll`). Nothing notices a changed value in the tables `shards` or `sessions`, which
+have no checksums.
 """
 
 import contextlib
 import logging
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from presence_actors.core.effects import Save
 from presence_actors.core.events import DiskRead
 from presence_actors.core.ids import NodeName, zone_of
-from presence_actors.core.stored import ShardKey, StoredShard
+from presence_actors.core.stored import ShardKey
 from presence_actors.storage.errors import (
     DiskError,
     FileDamaged,
@@ -36,6 +35,7 @@ from presence_actors.storage.errors import (
 )
 from presence_actors.storage.folders import make_folder
 from presence_actors.storage.record_file import (
+    Content,
     RecordFile,
     opened_to_read,
     parts_of,
@@ -53,6 +53,7 @@ _WITNESS: Final = "-expected"
 _LOCK_SECONDS: Final = 2.0
 #: A worker that starts locks each file for a moment, to read its version.
 _GLANCE_SECONDS: Final = 0.2
+_NOTHING: Final = Content([], None)
 
 
 def files_of_zone(folder: Path, zone: str) -> list[Path]:
@@ -102,6 +103,13 @@ def _files_aside(folder: Path, zone: str) -> list[Path]:
 def path_of(folder: Path, worker: NodeName) -> Path:
     """Return the path of a worker's own file."""
     return folder / f"{worker.replace('/', '.')}{_SUFFIX}"
+
+
+def _with_strays(read: DiskRead, files: Sequence[Content]) -> DiskRead:
+    """Add the content of files to which the worker does not save."""
+    rolls = [(f.roll, [one.key for one in f.shards if one.vector]) for f in files if f.roll]
+    strays = [*read.strays, *(one for file in files for one in file.shards)]
+    return replace(read, strays=strays, other_rolls=[*read.other_rolls, *rolls])
 
 
 class WorkerDisk:
@@ -158,23 +166,25 @@ class WorkerDisk:
         others = {self.path, *(path_of(self.path.parent, name) for name in neighbours)}
         left = {path_of(self.path.parent, name) for name in late}
         folder, zone = self.path.parent, self._zone
-        for path in (*files_of_zone(folder, zone), *_missing_files(folder, zone)):
-            if path not in others:
-                found.strays.extend(self._only_read(path) if path in left else self._take(path))
+        paths = (*files_of_zone(folder, zone), *_missing_files(folder, zone))
+        read = [
+            self._only_read(p) if p in left else self._take(p) for p in paths if p not in others
+        ]
         for aside in _files_aside(folder, zone):
             state = aside.suffix[1:].partition("-")[0]
             if aside.with_suffix("") not in self.unread:
                 self._note_unread(aside.with_suffix(""), f"was {state} (see {aside.name})")
-        return DiskRead(found.own, found.strays, [*self._taken], is_partial=bool(self.unread))
+        found = replace(found, files=[*self._taken], is_partial=bool(self.unread))
+        return _with_strays(found, read)
 
     def read_arrived(self, absent: Collection[NodeName] = ()) -> DiskRead:
         """Take the files that `storage.moving` has added, and those of the `absent` workers."""
         paths = sorted(self.path.parent.glob(f"{self._zone}.w*.*{_SUFFIX}"))
         paths += filter(os.path.exists, (path_of(self.path.parent, name) for name in absent))
         new = [path for path in paths if path.name not in self._taken]
-        strays = [shard for path in new for shard in self._take(path)]
+        read = [*map(self._take, new)]
         names = [path.name for path in new if path.name in self._taken]
-        return DiskRead(strays=strays, files=names, is_own_read=False)
+        return _with_strays(DiskRead(files=names, is_own_read=False), read)
 
     def save(self, save: Save) -> DiskRead | None:
         """Write changes, and set `trouble` if that fails.
@@ -210,9 +220,9 @@ class WorkerDisk:
             _log.info("FileHandedOver path=%s", file.path)
 
     def close(self) -> None:
-        """Close all files. A worker that has no records leaves nothing behind."""
+        """Close all files. A worker that has no part in any records leaves nothing behind."""
         with contextlib.suppress(DiskError, OSError):
-            if self._file is not None and self._file.is_in_place() and self._file.is_empty():
+            if self._file is not None and self._file.is_in_place() and self._file.is_needless():
                 self._close()
                 delete_record_file(self.path)
         self._close()
@@ -220,7 +230,7 @@ class WorkerDisk:
             self._taken.popitem()[1].close()
 
     def _write(self, file: RecordFile, save: Save) -> None:
-        file.write(save.changes, save.cleared, syncs=save.syncs)
+        file.write(save.changes, save.cleared, syncs=save.syncs, roll=save.roll)
         if save.purges:
             file.purge()
         self._is_dirty |= any(one.records for one in save.changes)
@@ -253,14 +263,14 @@ class WorkerDisk:
 
     def _read_own(self, *, may_only_read: bool) -> DiskRead | None:
         """Open and read the worker's file, in place of a damaged one. Return None on failure."""
-        salvaged: list[StoredShard] = []
+        salvaged = _NOTHING
         try:
             try:
-                shards, damage = self._open().read(self._note_progress)
+                own = self._open().read(self._note_progress)
             except FileDamaged as error:
-                shards, damage = [], str(error)
-            if damage is not None:
-                shards, salvaged = [], shards
+                own = Content([], str(error))
+            if (damage := own.damage) is not None:
+                own, salvaged = _NOTHING, own
                 self._close()
                 self._set_aside(self.path, damage)
                 self._open()
@@ -270,49 +280,50 @@ class WorkerDisk:
             if isinstance(error, FileLocked):
                 self._note_unread(self.path, f"cannot be read ({error})")
             elif may_only_read:
-                return DiskRead(self._only_read(self.path), salvaged)
+                own = self._only_read(self.path)
+                return _with_strays(DiskRead(own.shards, roll=own.roll), [salvaged])
             return None
         self._is_read = self._was_read = True
         self._set_trouble(None)
         self._note_size()
-        return DiskRead(shards, salvaged)
+        return _with_strays(DiskRead(own.shards, roll=own.roll), [salvaged])
 
-    def _take(self, path: Path) -> list[StoredShard]:
+    def _take(self, path: Path) -> Content:
         """Lock and read the file of a worker that is not on this machine."""
         if _is_missing(path):
             self._set_aside(path, "it is missing")
-            return []
+            return _NOTHING
         try:
             with contextlib.ExitStack() as stack:
                 file = stack.enter_context(RecordFile(path, wait_s=_GLANCE_SECONDS))
-                shards, damage = file.read(self._note_progress)
-                if damage is None:
+                content = file.read(self._note_progress)
+                if content.damage is None:
                     self._taken[path.name] = file
                     stack.pop_all()
         except FileLocked:
-            return []  # Another worker has it.
+            return _NOTHING  # Another worker has it.
         except FileDamaged as error:
-            shards, damage = [], str(error)
+            content = Content([], str(error))
         except (DiskError, FileTooNew) as error:
             self._note_incident(f"{path} cannot be taken over ({error})")
             return self._only_read(path)
-        if damage is not None:
-            self._set_aside(path, damage)
-        return shards
+        if content.damage is not None:
+            self._set_aside(path, content.damage)
+        return content
 
-    def _only_read(self, path: Path) -> list[StoredShard]:
+    def _only_read(self, path: Path) -> Content:
         """Return what can be read of a file that cannot be written."""
         try:
             with opened_to_read(path) as database:
-                shards, trouble = read_content(database, self._note_progress)
+                content = read_content(database, self._note_progress)
         except FileLocked:
-            return []  # Its worker has started.
+            return _NOTHING  # Its worker has started.
         except (DiskError, FileTooNew) as error:
             is_absent = isinstance(error.__cause__, FileNotFoundError | NotADirectoryError)
-            shards, trouble = [], None if is_absent and not _is_missing(path) else str(error)
-        if trouble is not None:
-            self._note_unread(path, f"cannot be read ({trouble})")
-        return shards
+            content = Content([], None if is_absent and not _is_missing(path) else str(error))
+        if content.damage is not None:
+            self._note_unread(path, f"cannot be read ({content.damage})")
+        return content
 
     def _set_aside(self, path: Path, damage: str) -> None:
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())

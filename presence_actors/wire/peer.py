@@ -26,7 +26,7 @@ from presence_actors.core.attempts import Latest, LatestQuestion
 from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
-from presence_actors.core.messages import Detour, PeerMessage, Segment
+from presence_actors.core.messages import Detour, PeerMessage, RollCall, Segment
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
 from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
 from presence_actors.errors import RemoteProtocolError, VersionRefused
@@ -60,11 +60,11 @@ __all__ = [
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 15
+VERSION: Final = 16
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(15, VERSION + 1)
 #: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
-INTRODUCED: Final[dict[type, int]] = {}
+INTRODUCED: Final[dict[type, int]] = {RollCall: 16}
 
 
 def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:
@@ -73,9 +73,19 @@ def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:
     Otherwise an older peer would refuse the whole frame.
     """
     if version < VERSION:
-        messages = [one for one in messages if INTRODUCED.get(type(one), version) <= version]
+        messages = _known_to(version, messages)
     body = _ENCODER.encode(messages)
     return _ENCODER.encode((version, (zlib.crc32(body), msgspec.Raw(body))))
+
+
+def _known_to(version: int, messages: list[PeerMessage]) -> list[PeerMessage]:
+    return [
+        msgspec.structs.replace(one, messages=_known_to(version, one.messages))
+        if isinstance(one, Detour)
+        else one
+        for one in messages
+        if INTRODUCED.get(type(one), version) <= version
+    ]
 
 
 def decode_frame(

@@ -514,7 +514,13 @@ class Supervision:
         entries = {name: WorkerEntry(name, NodeId(""), "", None) for name in workers_of(layout)}
         entries |= {entry.name: entry for entry in self._directory.workers}
         entries |= {
-            actor.name: WorkerEntry(actor.name, actor.node, actor.host, actor.link_address)
+            actor.name: WorkerEntry(
+                actor.name,
+                actor.node,
+                actor.host,
+                actor.link_address,
+                actor.host * actor.keeps_roll,
+            )
             for actor in listening
         }
         return tuple(

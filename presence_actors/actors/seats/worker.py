@@ -44,13 +44,14 @@ from presence_actors.core.limits import SAVED_ROWS_MAX
 from presence_actors.core.messages import Verdict
 from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.stored import Restored, ShardChanges, ShardKey
+from presence_actors.core.stored import Restored, ShardChanges, ShardKey, StoredRoll
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.timers import Ticker
 from presence_actors.storage.driver import DiskDriver
+from presence_actors.storage.tables import encode_roll
 from presence_actors.storage.worker_disk import WorkerDisk
 from presence_actors.wire.peer import (
     ROOMS_SUBJECT,
@@ -89,6 +90,8 @@ class HostedWorker(HostedSeat):
             first=first,
             joins=bool(config.join),
             ended=settings.ended,
+            remembered=settings.remembered.roll,
+            may_be_new=settings.remembered.may_be_new,
             now=process.born,
             speaks=bool(config.webhook),
             has_disk=settings.data_folder is not None,
@@ -197,11 +200,18 @@ class HostedWorker(HostedSeat):
         self._host.post(OpenRequested())
         return waiting
 
+    def roll(self) -> bytes:
+        """Return what a later start should find, encoded."""
+        return encode_roll(StoredRoll(self._machine.roll()))
+
     def describe(self) -> Description:
         """Return the description, with the worker's progress and its reports of other zones."""
         reports = tuple(self._machine.zone_reports)
         return msgspec.structs.replace(
-            self.process.describe(), zones=reports, progress=self._machine.progress()
+            self.process.describe(),
+            zones=reports,
+            progress=self._machine.progress(),
+            keeps_roll=True,
         )
 
     def seat_state(self) -> SeatState:

@@ -11,6 +11,7 @@ imports from one above it.
   synced and which nodes are silent, and `departure` when it may go. `trigger_orders` sets and
   cancels triggers.
 * Its neighbours and records: `peers`, `gateways` and `records`; for explanations, `row_history`.
+* Which files a start must find: `witnesses`, and `roll` with the rule.
 * What app servers are told: `webhooks`.
 * What all parts share: `context`, `store` with the two maps and the clock, and the worker's `lanes`
   for webhooks.

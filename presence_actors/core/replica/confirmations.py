@@ -2,7 +2,8 @@
 
 A write is in force as soon as a replica has it. It is confirmed once two replicas of the zone have
 synced it, or one if no other is in contact and able to save. Without a disk, memory counts. Other
-zones are never awaited.
+zones are never awaited. A later start must know which files those are, so the answer also waits
+until half of the machines have saved that (`witnesses`).
 
     gateway --Operations--> replica --GossipDelta.asks--> peer
                                | syncs its file             | syncs its file
@@ -22,15 +23,16 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from presence_actors.core.ids import NodeId
+from presence_actors.core.ids import NodeId, RequestId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import SAVE_SLOW_MS
-from presence_actors.core.messages import Verdict
+from presence_actors.core.messages import Keeper, Verdict
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.peers.gossip import Gossip, GossipReceiver
+from presence_actors.core.replica.peers.gossip import Gossip, GossipReceiver, Peer
+from presence_actors.core.replica.roll import keeper_of
+from presence_actors.core.replica.witnesses import COPIES, Witnesses
 from presence_actors.core.vocabulary import ErrorCode
 
-_COPIES: Final = 2
 #: By then a disk that hangs counts as failing, so only a transfer that never ends takes this long.
 _WAIT_MS_MAX: Final = 2 * SAVE_SLOW_MS
 _MAY_HOLD: Final = "It is in force, but a restart may lose it: repeat the call"
@@ -39,13 +41,20 @@ _NO_DISK: Final = (
     "(see CHANGELOG.md#wait-for-the-disk)"
 )
 _TOO_SLOW: Final = f"the write is not saved twice yet: a replica is far behind. {_MAY_HOLD}"
+_NO_WITNESSES: Final = f"the write is not saved: most machines are out of contact. {_MAY_HOLD}"
+_SEALED: Final = (
+    "the write is not confirmed: the service has not reached its backups since its start "
+    f"(see presence status). {_MAY_HOLD}"
+)
 
 
 class _Owed(NamedTuple):
     number: int
     until: Instant
     verdict: Verdict
-    send: Callable[[Verdict], None]
+    #: None if nobody waits, and the replica only finds out who has its records.
+    send: Callable[[Verdict], None] | None
+    is_restore: bool
 
 
 class Confirmations:
@@ -55,9 +64,17 @@ class Confirmations:
         context: The replica.
         gossip: Asks the peers, and knows how far each has saved.
         receiver: Answers the peers.
+        witnesses: Those of the worker; None without a disk.
     """
 
-    def __init__(self, context: Context, gossip: Gossip, receiver: GossipReceiver) -> None:
+    def __init__(
+        self,
+        context: Context,
+        gossip: Gossip,
+        receiver: GossipReceiver,
+        witnesses: Witnesses | None,
+    ) -> None:
+        self._witnesses = witnesses
         self._context = context
         self._gossip = gossip
         self._receiver = receiver
@@ -75,13 +92,26 @@ class Confirmations:
         """Whether a gateway or a peer waits."""
         return bool(self._owed or self.asked or self._saving)
 
-    def hold(self, verdict: Verdict, send: Callable[[Verdict], None]) -> None:
+    def hold(
+        self, verdict: Verdict, send: Callable[[Verdict], None] | None, *, is_restore: bool = False
+    ) -> None:
         """Send a verdict once all records so far are saved, or an error if they cannot be."""
         now = self._context.now
         self._number += 1
         self.save_at_once()
-        self._owed.append(_Owed(self._number, Instant(now.instant + _WAIT_MS_MAX), verdict, send))
+        until = Instant(now.instant + _WAIT_MS_MAX)
+        self._owed.append(_Owed(self._number, until, verdict, send, is_restore))
         self._gossip.ask_to_save(self._number, now)
+
+    def renew_claim(self, now: Now, *, can_save: bool) -> None:
+        """Have all records saved as for a write, if other files than the claimed ones get them."""
+        witnesses, durable = self._witnesses, self._context.store.durable
+        if witnesses is None or self._owed or not (len(durable) or witnesses.roll.has_claims):
+            return
+        peers = (one for one in self._gossip.local_peers() if one.saves_until > now.instant)
+        able = self._keepers([one for one in peers if one.ready], with_us=can_save)
+        if witnesses.is_outdated(self._context.shard, able):
+            self.hold(Verdict(RequestId(0)), None)
 
     def save_at_once(self) -> None:
         """Have our file synced with all records so far, as soon as it is free."""
@@ -112,19 +142,39 @@ class Confirmations:
         peers = self._gossip.local_peers()
         awaited = [p for p in peers if p.saves_until > (0 if has_stalled else now.instant)]
         while self._owed:
-            number, until, verdict, send = self._owed[0]
-            copies = (self._saved >= number) + sum(peer.saved >= number for peer in peers)
+            number, until, verdict, send, is_restore = self._owed[0]
+            savers = [peer for peer in peers if peer.saved >= number]
+            saved = self._keepers(savers, with_us=self._saved >= number)
             expects_more = (can_save and self._saved < number) or any(
                 peer.saved < number for peer in awaited
             )
-            if copies < _COPIES and expects_more:
-                if now.instant < until:
-                    ends = (peer.saves_until for peer in awaited if peer.saves_until > now.instant)
-                    return min(ends, default=None)
-                verdict = replace(verdict, code=ErrorCode.UNAVAILABLE, message=_TOO_SLOW)
-            elif not copies:
-                verdict = replace(verdict, code=ErrorCode.UNAVAILABLE, message=_NO_DISK)
+            if len(saved) < COPIES and expects_more:
+                trouble = _TOO_SLOW
+            elif saved:
+                able = self._keepers(awaited, with_us=can_save)
+                trouble = self._claim(saved, able, now, is_restore=is_restore)
+            else:
+                trouble = _NO_DISK
+            is_awaited = trouble is _TOO_SLOW or (trouble and send and saved)
+            if is_awaited and now.instant < until:
+                ends = (peer.saves_until for peer in awaited if peer.saves_until > now.instant)
+                return min(ends, default=None)
             self._owed.popleft()
-            send(verdict)
+            if trouble:
+                verdict = replace(verdict, code=ErrorCode.UNAVAILABLE, message=trouble)
+            if send is not None:
+                send(verdict)
         self._gossip.ask_to_save(0, now)
         return None
+
+    def _keepers(self, peers: list[Peer], *, with_us: bool) -> list[Keeper]:
+        nodes = [self._context.node] * with_us + [peer.node for peer in peers if peer.node]
+        return [*map(keeper_of, nodes)]
+
+    def _claim(self, saved: list[Keeper], able: list[Keeper], now: Now, *, is_restore: bool) -> str:
+        """Return why a write that these keepers have saved cannot be confirmed yet, or ""."""
+        if (witnesses := self._witnesses) is None:
+            return ""
+        if not witnesses.claim(self._context.shard, saved, able, now):
+            return _NO_WITNESSES
+        return _SEALED if witnesses.is_sealed and not is_restore else ""

@@ -17,8 +17,8 @@ The main rules (see the invariants in ARCHITECTURE.md):
   their chance to return (`core.shared.returns`), and otherwise after `unreachable_ms_max`.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 * With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
-  its local peers and of every handover, and one of them had the shard in a file. Otherwise it could
-  reveal an invisible user.
+  its local peers and of every handover, one of them had the shard in a file, and no newer file is
+  missing (`roll`). Otherwise it could reveal an invisible user.
 * A replica that the layout removes serves until the others have all its data (`departure`).
 """
 
@@ -72,6 +72,7 @@ from presence_actors.core.replica.scanning import scan, scan_rooms
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.trigger_orders import TriggerOrders
 from presence_actors.core.replica.webhooks.sender import Webhooks
+from presence_actors.core.replica.witnesses import Witnesses
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.lease import StallGuard
 from presence_actors.core.shared.reliable_stream import Stream
@@ -105,6 +106,7 @@ class ReplicaMachine:
         began: Instant | None = None,
         shards: int = 1,
         is_disk_in_trouble: Callable[[Now], bool] | None = None,
+        witnesses: Witnesses | None = None,
         _lanes: Lanes | None = None,
     ) -> None:
         is_ready = first and not has_disk
@@ -133,7 +135,8 @@ class ReplicaMachine:
         self._writer = Writer(context, records, gossip, attached, liveness, history)
         self.triggers = records.triggers
         self._receiver = GossipReceiver(context, gossip, self._writer.interest)
-        self.confirmations = Confirmations(context, gossip, self._receiver)
+        self.confirmations = Confirmations(context, gossip, self._receiver, witnesses)
+        self._witnesses = witnesses
         self._orders = TriggerOrders(context, records, self._writer, self.confirmations)
         self._readiness = Readiness(context, gossip, attached, first=first, has_disk=has_disk)
         self._reachability = Reachability(
@@ -143,6 +146,8 @@ class ReplicaMachine:
 
         #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
         self.awaits_handover = has_disk
+        #: Whether the roll has a file that was not found, and whether an operator has given it up.
+        self.misses_a_file = self.is_loss_accepted = False
         #: The age of the oldest news of a gateway at the last idle round. Up to one beat, any
         #: contact counts. Beyond that, the two oldest that matter are listed.
         self.lag_ms = 0
@@ -309,7 +314,9 @@ class ReplicaMachine:
 
     def _become_ready(self, *, is_alone: bool) -> None:
         self._readiness.note_ready()
-        self.awaits_handover = False
+        self.awaits_handover = self.misses_a_file = False
+        if is_alone and self._witnesses is not None:
+            self._witnesses.note_opened(self.shard, self._context.now)
         self.note_records_complete()
         self.progress.note_synced(is_alone=is_alone)
         self._writer.write_urgent(self._records.take_early_intents())
@@ -546,6 +553,8 @@ class ReplicaMachine:
                 self._sweep()
             self._reachability.update_memory()
         self._expire_records()
+        if self._context.is_ready and not self.departure.is_closed:
+            self.confirmations.renew_claim(now, can_save=not self._is_disk_in_trouble(now))
 
     def _sweep(self) -> None:
         """Find silent gateways, end orphaned entries, and update readiness and reachability."""
@@ -554,7 +563,8 @@ class ReplicaMachine:
         if may_stamp := self._store.is_clock_usable(self._context.now):
             self._end_orphans(overdue)
         is_alone = self._readiness.is_alone(awaits_handover=self.awaits_handover)
-        if is_alone and not self._gossip.all_lack_records():
+        is_lacking = self.misses_a_file or self._gossip.all_lack_records()
+        if is_alone and (self.is_loss_accepted or not is_lacking):
             self._become_ready(is_alone=True)
         self._reachability.update(is_alone=is_alone, may_stamp=may_stamp)
 
@@ -606,7 +616,7 @@ class ReplicaMachine:
         return is_loaded
 
     def note_records_complete(self) -> None:
-        """Record that the shard's file has been found, or that an operator has given it up."""
+        """Record that the shard's file has been found, or that it has never had one."""
         self._gossip.lacks_records = False
 
     def note_saved(self, vector: VersionVector) -> None:
@@ -630,7 +640,7 @@ class ReplicaMachine:
         context = self._context
         context.now = now
         self.confirmations.hold(
-            Verdict(request), lambda one: context.effects.append(Confirmed(one))
+            Verdict(request), lambda one: context.effects.append(Confirmed(one)), is_restore=True
         )
 
     def sessions_since(self, position: int) -> Sessions:

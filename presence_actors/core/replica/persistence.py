@@ -13,6 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from crdt import Key, Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Discard, Save, Send
@@ -23,6 +25,7 @@ from presence_actors.core.limits import HANDOVER_ROWS_MAX
 from presence_actors.core.messages import (
     DURABLE,
     FileEnd,
+    FoundFile,
     Handover,
     HandoverAck,
     Layout,
@@ -35,6 +38,7 @@ from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import outdated_intents
+from presence_actors.core.replica.witnesses import Witnesses
 from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 from presence_actors.core.shared.rules import is_marker
 from presence_actors.core.shared.triggers import home_of, progress_in_file
@@ -49,6 +53,7 @@ class Persistence:
     Args:
         node: This incarnation of the worker.
         hosted: The worker's replicas. The worker adds to them.
+        witnesses: Knows which files there should be.
         shards: The number of shards.
         replicas: The number of replicas of each shard.
         knobs: The timing settings.
@@ -59,6 +64,7 @@ class Persistence:
         self,
         node: NodeId,
         hosted: Mapping[ShardId, ReplicaMachine],
+        witnesses: Witnesses,
         *,
         shards: int,
         replicas: int,
@@ -66,7 +72,7 @@ class Persistence:
         ended: WallMs | None = None,
     ) -> None:
         self._node, self._knobs, self._ended = node, knobs, ended
-        self._hosted = hosted
+        self._hosted, self.witnesses = hosted, witnesses
         self._shards = shards
         self.writer = DiskWriter(hosted, shards=shards)
         self._sender = HandoverSender(node, shards=shards, replicas=replicas, knobs=knobs)
@@ -79,6 +85,9 @@ class Persistence:
         self._is_partial = False
         #: How the shards in the files of that read end.
         self._file_ends: list[FileEnd] = []
+        #: The shards that the worker has in full from its own file, and what other files count for.
+        self._whole: set[ShardKey] = set()
+        self._found: list[FoundFile] = []
         #: Triggers that were stored in the wrong shard. They are dropped once handed over.
         self._misplaced: list[tuple[ReplicaMachine, list[Row]]] = []
         #: The shards of an operator's start, until every worker has handed its records over.
@@ -90,7 +99,7 @@ class Persistence:
         self._discard = Discard([], [])
         #: The dropped replicas among the strays. They are cleared once the handover is done.
         self._unreleased: list[ShardKey] = []
-        #: The replicas that may still await a handover.
+        #: The replicas that may not be synced yet.
         self._unfilled: list[ReplicaMachine] = []
         #: Set once all replicas have started. Until then nothing is saved or handed over.
         self.has_started = False
@@ -115,11 +124,18 @@ class Persistence:
         """Record the zone's workers and layout."""
         self._workers = event.workers
         self._sender.note_cluster(event, now)
+        if self.witnesses.note_cluster(event, now) and self._unfilled:
+            # A worker that has restarted may no longer have the file that it has reported.
+            self._receiver.finished.clear()
+            for replica in self._unfilled:
+                replica.awaits_handover |= not (replica.is_ready or replica.awaits_records)
 
     def drop(self, replica: ReplicaMachine, now: Now) -> None:
         """Delete a replica that the worker has dropped from the file, without losing a record."""
         key = ShardKey(self._shards, replica.shard)
         self.writer.forget(replica.shard)
+        self.witnesses.drop(replica.shard)
+        self._whole.discard(key)
         self._vouched.discard(replica.shard)
         self._receiver.note_moved()
         if replica.departure.is_released(now):
@@ -145,6 +161,12 @@ class Persistence:
                     self._hosted[stored.key.shard].erasure.dropped += self._outdated(stored, now)
             self._discard.shards.extend(stored.key for stored in event.own)
             self.writer.start_over(now)
+        if event.is_own_read:
+            self._whole.update(stored.key for stored in event.own if stored.vector)
+            self.witnesses.note_own_file(event.roll, now)
+        for roll, whole in event.other_rolls:
+            self.witnesses.note_roll(roll.custodies, now)
+            self._found.append(FoundFile(roll.keepers, [*whole], roll.is_restored))
         self._has_read = True
         self._strays.extend(event.strays)
         self._discard.files.extend(event.files)
@@ -185,19 +207,29 @@ class Persistence:
         name = name_of(sender)
         if isinstance(message, Handover):
             self._receiver.note_handover(sender, message, now)
+            self.witnesses.note_roll(message.roll, now)
         elif isinstance(message, HandoverAck):
             self._sender.note_ack(sender, message, now)
             if self.has_started and not self._strays and self._sender.is_done(name):
-                return [Send(name, [Handover(is_partial=self._is_partial, files=self._file_ends)])]
+                return [Send(name, [self._last_handover()])]
         return []
+
+    def _last_handover(self) -> Handover:
+        own = FoundFile(self.witnesses.keepers.copy(), [*sorted(self._whole)])
+        return Handover(
+            is_partial=self._is_partial,
+            files=self._file_ends,
+            found=[own, *self._found],
+            roll=[*self.witnesses.roll],
+        )
 
     def deadline(self, now: Now) -> Instant | None:
         """Return when the next save or batch is due. The replicas' idle rounds drive the rest."""
         if not self.has_started:
             return now.instant if self.may_load else None
-        if self._strays or self._receiver.has_acks(now):
+        if self._strays or self._receiver.has_acks(now) or self.witnesses.wants_save:
             return now.instant
-        due = (self._sender.deadline(), self.writer.deadline())
+        due = (self._sender.deadline(), self.writer.deadline(), self.witnesses.deadline(now))
         return min((at for at in due if at is not None), default=None)
 
     def tick(self, now: Now) -> list[Send | Save | Discard]:
@@ -215,12 +247,25 @@ class Persistence:
             self._drop_misplaced()
         effects: list[Send | Save | Discard] = [*self._hand_over(now)]
         has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
-        save = self.writer.take_save(now, has_strays=has_strays)
-        if save is not None:
-            effects.append(save)
+        if now.instant >= self.witnesses.deadline(now):
+            serving = [shard for shard, one in self._hosted.items() if one.is_ready]
+            self._whole.update(ShardKey(self._shards, shard) for shard in serving)
+            is_saving = not self.writer.is_in_trouble(now)
+            effects += self.witnesses.take_due(serving * is_saving, now)
+        if self.witnesses.wants_save:
+            self.witnesses.wants_save = False
+            self.writer.flush(now)
+        if (save := self.writer.take_save(now, has_strays=has_strays)) is not None:
+            effects.append(self._with_roll(save))
         if has_strays:
             effects += self._take_discard(now)
         return effects
+
+    def _with_roll(self, save: Save) -> Save:
+        if any(one.records for one in save.changes):
+            self.witnesses.note_records()
+        roll = self.witnesses.begin_save() if save.is_whole else None
+        return save if roll is None else replace(save, roll=roll, syncs=True)
 
     def forward_misplaced(self, replica: ReplicaMachine, records: list[Row], now: Now) -> None:
         """Hand over the triggers that a replica has found, and that belong to other shards."""
@@ -240,24 +285,38 @@ class Persistence:
         if not (waiting or self._receiver.has_acks(now) or self._sender.deadline() is not None):
             return []
         sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]
-        waiting[:] = [one for one in self._hosted.values() if one.awaits_handover]
-        if waiting:
+        waiting[:] = [one for one in self._hosted.values() if not one.is_ready]
+        asking = [one for one in waiting if one.awaits_handover or one.misses_a_file]
+        if asking:
             sends += self._receiver.take_questions(self._workers, now)
         sends = self._deliver_own(sends, now)
-        for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
-            replica.awaits_handover = False
-            replica.progress.lacks_a_file = lacks_a_file(
-                replica.shard,
-                chain.from_iterable(self._receiver.finished.values()),
-                shards=self._shards,
-                stopped_at=self._ended,
-                knobs=self._knobs,
-            )
-            is_vouched_for = replica.shard in self._vouched and not self._receiver.is_partial
-            if is_vouched_for and replica.lacks_records:
-                replica.note_records_complete()
-                self.writer.flush(now)  # Its vector tells a restarted worker so.
+        if asking and not self._receiver.awaited(self._workers):
+            for replica in asking:
+                self._judge_files(replica, now)
+            if any(one.misses_a_file for one in asking):
+                self._receiver.ask_again(now)
         return sends
+
+    def _judge_files(self, replica: ReplicaMachine, now: Now) -> None:
+        """Decide whether the files that all workers have handed over will do for a replica."""
+        reports = self._receiver.finished.values()
+        replica.awaits_handover = False
+        found = [file for one in reports for file in one.found]
+        replica.misses_a_file = self.witnesses.roll.lacks_records(
+            replica.shard, self._shards, found
+        )
+        replica.progress.lacks_a_file = lacks_a_file(
+            replica.shard,
+            chain.from_iterable(one.files for one in reports),
+            shards=self._shards,
+            stopped_at=self._ended,
+            knobs=self._knobs,
+        )
+        is_vouched_for = replica.shard in self._vouched or any(one.is_restored for one in found)
+        is_all = not (self._receiver.is_partial or replica.misses_a_file)
+        if is_vouched_for and is_all and replica.lacks_records:
+            replica.note_records_complete()
+            self.writer.flush(now)  # Its vector tells a restarted worker so.
 
     def _deliver_own(self, sends: list[Send], now: Now) -> list[Send]:
         """Handle the messages to this worker itself, and return the others."""
@@ -274,7 +333,9 @@ class Persistence:
         """Return the strays to discard, once every receiver has saved all their records."""
         if self._strays or not (self._sender.is_done() and self._sender.is_all_saved):
             return []
-        discard, self._discard = self._discard, Discard([], [])
+        if not self.witnesses.is_whole:
+            return []  # The roll still names these files, so another start would miss them.
+        discard, self._discard, self._found = self._discard, Discard([], []), []
         hosted = [ShardKey(self._shards, shard) for shard in self._hosted]
         while self._unreleased:
             if (key := self._unreleased.pop()) not in hosted:
@@ -435,8 +496,8 @@ class HandoverReceiver:
         self._writer = writer
         self._ask_ms = knobs.gossip_idle_ms
         self._adopted: dict[NodeId, _Adopted] = {}
-        #: The workers that have no more, each with the files that it has read.
-        self.finished: dict[NodeName, list[FileEnd]] = {}
+        #: The workers that have no more, each with its report on the files that it has read.
+        self.finished: dict[NodeName, Handover] = {}
         #: Set for good by a worker that could not read all its files.
         self.is_partial = False
         self._next_question = Instant(0)
@@ -445,7 +506,7 @@ class HandoverReceiver:
         """Adopt a batch. If the replica cannot stamp, the sender repeats it."""
         replica = self._replicas.get(batch.shard)
         if not batch.number:
-            self.finished[name_of(sender)] = batch.files
+            self.finished[name_of(sender)] = batch
             self.is_partial |= batch.is_partial
         elif replica is not None and replica.may_stamp(now):
             replica.adopt(batch.records, now)
@@ -457,6 +518,10 @@ class HandoverReceiver:
     def note_moved(self) -> None:
         """Start over after a replica has come or gone. Senders repeat unacknowledged batches."""
         self._adopted, self.finished = {}, {}
+
+    def ask_again(self, now: Now) -> None:
+        """Ask all workers anew in a while, since a missing file may arrive at any of them."""
+        self.finished, self._next_question = {}, Instant(now.instant + 4 * self._ask_ms)
 
     def awaited(self, workers: Sequence[Worker]) -> list[NodeName]:
         """Return the workers that may have more. A worker that has never run has read no file."""

@@ -73,6 +73,7 @@ from presence_actors.core.messages import (
     Beat,
     BeatAck,
     Broadcasts,
+    Custody,
     Detour,
     GossipAck,
     GossipDelta,
@@ -81,6 +82,7 @@ from presence_actors.core.messages import (
     HandoverAck,
     Loan,
     PeerMessage,
+    RollCall,
     Segment,
     ZoneReport,
 )
@@ -95,6 +97,7 @@ from presence_actors.core.replica.peers.zones import ZoneDirectory
 from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.records.user_records import records_to_relay
 from presence_actors.core.replica.row_history import RowHistory
+from presence_actors.core.replica.witnesses import Witnesses
 from presence_actors.core.shared.clocks import PeerClocks
 from presence_actors.core.shared.doubt_lease import Testimony
 from presence_actors.core.shared.placement import Progress, layout_of, members_of
@@ -127,6 +130,8 @@ class WorkerMachine:
         has_disk: bool = False,
         joins: bool = False,
         ended: WallMs | None = None,
+        remembered: Iterable[Custody] = (),
+        may_be_new: bool = True,
     ) -> None:
         self._node = node
         #: The same in the whole cluster, because replicas exchange keys as hashes.
@@ -139,7 +144,7 @@ class WorkerMachine:
         self._must_count_triggers = not speaks
         self._knobs = knobs
         #: An operator's start vouches for the files, even if the worker has to sync first.
-        self._first, self._is_vouched_for = first and not joins, first
+        self._first, self._is_vouched_for = first and not joins, first and may_be_new
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
@@ -149,8 +154,17 @@ class WorkerMachine:
         self._dropped: dict[ShardId, NodeId] = {}
         self._disk: Persistence | None = None
         if has_disk:
+            witnesses = Witnesses(
+                node, shards=shards, knobs=knobs, now=now, remembered=remembered, is_first=first
+            )
             self._disk = Persistence(
-                node, self._replicas, shards=shards, replicas=replicas, knobs=knobs, ended=ended
+                node,
+                self._replicas,
+                witnesses,
+                shards=shards,
+                replicas=replicas,
+                knobs=knobs,
+                ended=ended,
             )
         self._lanes = Lanes()
         #: {shard: deadline of its replica}, cached so that idle replicas need not be polled.
@@ -307,7 +321,12 @@ class WorkerMachine:
                 shard for shard, one in replicas if one.departure.is_released(self._now)
             ),
             is_clearing=self._disk is not None and self._disk.is_clearing,
+            closed=tuple(shard for shard, one in replicas if one.awaits_records),
         )
+
+    def roll(self) -> list[Custody]:
+        """Return what a later start should find; empty if the zone has never had a record."""
+        return [] if self._disk is None else self._disk.witnesses.remembered()
 
     def is_flushed(self, now: Now) -> bool:
         """Return whether no save is under way or overdue."""
@@ -365,18 +384,21 @@ class WorkerMachine:
             case DiskRead():
                 disk.note_read(event, now)
             case SaveAnswered(is_saved=is_saved):
-                waiting = [s for s, one in self._replicas.items() if one.confirmations.is_busy]
+                self._wake_confirming()
                 disk.writer.note_answer(now, is_saved=is_saved)
-                self._is_awaited |= bool(waiting)
-                for shard in waiting:
-                    self._wake(shard)
+                disk.witnesses.end_save(is_saved=is_saved)
             case FlushRequested():
                 disk.writer.flush(now)
             case OpenRequested():
                 for replica in self._replicas.values():
-                    if replica.awaits_records:
-                        replica.note_records_complete()
+                    replica.is_loss_accepted |= replica.awaits_records
         self._tick_by(disk.deadline(now))
+
+    def _wake_confirming(self) -> None:
+        for shard, replica in self._replicas.items():
+            if replica.confirmations.is_busy:
+                self._is_awaited = True
+                self._wake(shard)
 
     def _restore(self, event: RestoreRequested) -> RestoreResult:
         replica = self._replicas.get(event.shard)
@@ -500,6 +522,7 @@ class WorkerMachine:
             began=self._started if is_from_start else None,
             shards=self._shards,
             is_disk_in_trouble=None if disk is None else disk.writer.is_in_trouble,
+            witnesses=None if disk is None else disk.witnesses,
             _lanes=self._lanes,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
@@ -584,7 +607,7 @@ class WorkerMachine:
         )
         self._due = min([at for at in deadlines if at is not None], default=None)
 
-    def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:  # noqa: C901  # one arm per message
+    def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:  # noqa: C901, PLR0912  # one arm per message
         sender = event.sender
         reports: list[ZoneReport] = []
         for message in event.messages:
@@ -612,6 +635,11 @@ class WorkerMachine:
                 case Handover() | HandoverAck() if self._disk is not None:
                     batch.take(self._disk.receive(sender, message, self._now))
                     self._tick_by(self._now.instant)
+                case RollCall() if self._disk is not None:
+                    self._disk.witnesses.note_call(sender, message, self._now)
+                    self._is_awaited |= message.asks > 0
+                    self._wake_confirming()
+                    self._tick_by(self._disk.deadline(self._now))
                 case ZoneReport():
                     reports.append(message)
                 case _:

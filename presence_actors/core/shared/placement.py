@@ -252,6 +252,8 @@ class Progress(msgspec.Struct, frozen=True):
     released: tuple[ShardId, ...] = ()
     #: Whether the worker has records to hand over, or to delete from its file.
     is_clearing: bool = False
+    #: Those of `syncing` that wait for a file, or for an operator.
+    closed: tuple[ShardId, ...] = ()
 
 
 def next_layout(

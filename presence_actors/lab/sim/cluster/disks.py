@@ -8,20 +8,29 @@ A write survives the death of its process at once, and a loss of power only once
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
+
+from msgspec.structs import replace
 
 from crdt import Key, Row, Rows, VersionVector
 from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskEvent, DiskRead, SaveAnswered
 from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
+from presence_actors.core.stored import (
+    SessionNote,
+    Sessions,
+    ShardChanges,
+    ShardKey,
+    StoredRoll,
+    StoredShard,
+)
 from presence_actors.lab.sim.cluster.process import Process
 
-__all__ = ["Disks", "File"]
+__all__ = ["Disks", "File", "as_strays"]
 
 _WRITE_MS_MAX: Final = 20
 _READ_MS_MAX: Final = 400
@@ -40,6 +49,7 @@ class File:
     """The content of a record file."""
 
     shards: dict[ShardKey, _Shard] = field(default_factory=dict)
+    roll: StoredRoll | None = None
     #: What a loss of power would leave. None if all is synced.
     synced: File | None = None
 
@@ -89,8 +99,15 @@ class File:
             {
                 key: _Shard(one.records.copy(), one.vector, one.notes.copy(), one.contacts)
                 for key, one in self.shards.items()
-            }
+            },
+            self.roll,
         )
+
+
+def as_strays(files: Sequence[File], read: DiskRead) -> DiskRead:
+    """Add the content of files to which the worker does not save."""
+    rolls = [(f.roll, [k for k, one in f.shards.items() if one.vector]) for f in files if f.roll]
+    return replace(read, strays=[one for f in files for one in f.read()], other_rolls=rolls)
 
 
 class Disks:
@@ -133,7 +150,8 @@ class Disks:
     def lose_power(self) -> None:
         """Discard all that was not synced. The processes must have ended."""
         for file in self.files.values():
-            file.shards, file.synced = (file.synced or file).shards, None
+            kept = file.synced or file
+            file.shards, file.roll, file.synced = kept.shards, kept.roll, None
 
     def start(self, process: Process, *, is_listed: Callable[[NodeName], bool]) -> None:
         """Read the files for a new incarnation. `is_listed` tells the workers of its zone."""
@@ -146,11 +164,11 @@ class Disks:
             brought = [name for name in others if name.startswith(f"{process.name}.")]
             names = [name for name in others if "." not in name] * (process.name == f"{zone}/w0")
             names += brought
-            strays = [stored for name in names for stored in self.files[name].read()]
             own = self._open(process)
             if own is None:
                 self.locked_out.add(process.node)
-            self._post(process, DiskRead(own or [], strays, [*names], is_partial=own is None))
+            found = replace(own or DiskRead(is_partial=True), files=[*names])
+            self._post(process, as_strays([self.files[name] for name in names], found))
 
         self._after(self._random.randint(1, _READ_MS_MAX), read)
 
@@ -180,13 +198,14 @@ class Disks:
         if process.alive and self.is_saving(process) and not self.files[process.name].shards:
             del self.files[process.name], self._users[process.name]
 
-    def _open(self, process: Process) -> list[StoredShard] | None:
+    def _open(self, process: Process) -> DiskRead | None:
         """Lock and read a worker's file. Return None if another incarnation has it."""
         user = self._users.get(process.name)
         if user is not None and user.alive:
             return None
         self._users[process.name] = process
-        return self.files.setdefault(process.name, File()).read()
+        file = self.files.setdefault(process.name, File())
+        return DiskRead(file.read(), roll=file.roll)
 
     def _write(self, process: Process, save: Save) -> File | None:
         """Write a save and return the file, or None if that fails. A lost file is opened again."""
@@ -195,8 +214,9 @@ class Disks:
             for key in save.cleared:
                 file.shards.pop(key, None)
             file.write(save.changes)
+            file.roll = save.roll or file.roll
         elif (own := self._open(process)) is not None:
-            self._post(process, DiskRead(own))
+            self._post(process, own)
         return self.files[process.name] if self.is_saving(process) else None
 
     def _discard(self, process: Process, discard: Discard) -> None:

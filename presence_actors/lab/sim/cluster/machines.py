@@ -48,7 +48,7 @@ from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Hello, ServerMessage
 from presence_actors.lab.fault_language import NEVER, Line, read_lines
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.cluster.disks import Disks, as_strays
 from presence_actors.lab.sim.cluster.network import Frame
 from presence_actors.lab.sim.cluster.process import Process, Ticker
 from presence_actors.lab.sim.cluster.supervisors import Hosts
@@ -163,8 +163,8 @@ class _Ray(Hosts):
             return False
         if self._fetched.get((source, worker)) is not heir:
             self._fetched[source, worker] = heir
-            strays = disks[source].files[worker].read()
-            self._machines.tell(worker, DiskRead(strays=strays, is_own_read=False))
+            read = as_strays([disks[source].files[worker]], DiskRead(is_own_read=False))
+            self._machines.tell(worker, read)
         elif not heir.worker.inspect(digests=False).handing_over:
             del self._fetched[source, worker]
             if is_copy:

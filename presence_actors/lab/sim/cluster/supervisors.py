@@ -352,6 +352,7 @@ class Supervisor:
                 trouble=None,
                 zones=tuple(one.worker.zone_reports) if is_worker else (),
                 actor=actor,
+                keeps_roll=is_worker,
                 progress=one.worker.progress() if is_worker else None,
                 generation=self._generations.get(actor, ""),
                 lease_ms=self._world.config.knobs.lease_ms,

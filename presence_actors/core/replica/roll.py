@@ -1,0 +1,139 @@
+"""Tells a start which files it should find, and whether those that it has found will do.
+
+Each incarnation of a worker is a *keeper*. In its `Custody` it claims, for each of its shards, the
+sets of keepers that have the writes which it has confirmed: usually itself and the other replica.
+The *roll* is the newest custody of each keeper. Every file has a copy. So do the state folder,
+Ray's head and the backups, which outlast the files but cannot speak for the last moments.
+
+A shard opens from files only if both of these hold (`Roll.lacks_records`):
+
+* For each set in each claim, a file is there that descends from one of its keepers, and is no older
+  than the roll knows it to be.
+* Such files come from more than half of the machines. A keeper confirms nothing under a new set
+  before half of them have saved it (`witnesses`), so no claim can have been overlooked.
+
+A claim ends once a replica has served without its keeper for a while. Whatever only that keeper had
+was missing before the stop too, and is merged if its file returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from presence_actors.core.ids import NodeId, ShardId, incarnation_of, name_of
+from presence_actors.core.messages import Claim, Custody, FoundFile, Keeper
+
+__all__ = ["Roll", "keeper_of"]
+
+#: The digits of an incarnation that are its start, in which the ids of a worker's replicas differ.
+_START_DIGITS = 12
+
+
+def keeper_of(node: NodeId) -> Keeper:
+    """Return the keeper for the id of a worker, or of one of its replicas.
+
+    >>> keeper_of(NodeId("a/w0/0000000000050000000000000002"))
+    'a/w0/0000000000000002'
+    """
+    return Keeper(f"{name_of(node)}/{incarnation_of(node)[_START_DIGITS:]}")
+
+
+class Roll:
+    """The custodies that still matter. Merging is idempotent, and its order makes no difference."""
+
+    def __init__(self, custodies: Iterable[Custody] = ()) -> None:
+        self._custodies: dict[Keeper, Custody] = {}
+        self.merge(custodies)
+
+    def __iter__(self) -> Iterator[Custody]:
+        return iter(self._custodies.values())
+
+    @property
+    def has_claims(self) -> bool:
+        """Whether the zone is known to have had records."""
+        return any(one.claims for one in self)
+
+    @property
+    def latest(self) -> int:
+        """The time of the newest custody."""
+        return max((one.at for one in self), default=0)
+
+    def merge(self, custodies: Iterable[Custody]) -> None:
+        """Add custodies, unless their keepers have later ones."""
+        for one in custodies:
+            if one.at >= self._custodies.get(one.keeper, one).at:
+                self._custodies[one.keeper] = one
+
+    def prune(self) -> set[Keeper]:
+        """Drop the custodies that have ended and that no other names. Return the named keepers."""
+        standing = {one.keeper: one for one, _, _ in self._standing()}
+        named = {*standing}
+        for one in standing.values():
+            named.update(*one.witnesses, *(s for c in one.claims.values() for s in c.copies))
+        self._custodies = {key: one for key, one in sorted(self._custodies.items()) if key in named}
+        return named
+
+    def gist(self) -> list[object]:
+        """Return what a start would conclude from, which is all but the passing of time."""
+        claims = [
+            (one.keeper, shard, c.copies, c.outlives > 0) for one, shard, c in self._standing()
+        ]
+        return [claims, [(one.keeper, one.synced, one.witnesses) for one in self]]
+
+    def lacks_records(self, shard: ShardId, shards: int, found: Sequence[FoundFile]) -> bool:
+        """Return whether a confirmed record of a shard may be in none of the files that were found.
+
+        Args:
+            shard: The shard.
+            shards: The number of shards. If it has changed, each earlier shard may have had some.
+            found: The files. With a restored backup among them, the operator has decided.
+        """
+        if any(file.is_restored for file in found):
+            return False
+        files: dict[Keeper, list[FoundFile]] = {}
+        for file in found:
+            for keeper, synced in file.keepers.items():
+                if keeper not in self._custodies or synced >= self._custodies[keeper].synced:
+                    files.setdefault(keeper, []).append(file)
+        standing, ended = [*self._standing()], self._ends().get((shards, shard), 0)
+        claims = [
+            (one, its, claim)
+            for one, its, claim in standing
+            if (its == shard if one.shards == shards else one.at > ended)
+        ]
+        for one, its, claim in claims:
+            for copies in claim.copies:
+                there = (file for keeper in copies for file in files.get(keeper, ()))
+                # A replica that has not served has confirmed only a part of its shard.
+                if not any(not claim.outlives or (one.shards, its) in f.whole for f in there):
+                    return True
+        # A shard without a claim may have got one that we have not seen.
+        authors = [one for one, _, _ in claims or standing]
+        return any(
+            2 * sum(any(k in files for k in machine) for machine in one.witnesses)
+            <= len(one.witnesses)
+            for one in (authors if claims else sorted(authors, key=lambda one: one.at)[-1:])
+        )
+
+    def _ends(self) -> dict[tuple[int, ShardId], int]:
+        """Return for each shard the time up to which its claims have ended."""
+        ends: dict[tuple[int, ShardId], int] = {}
+        for one in self:
+            for shard, claim in one.claims.items():
+                ends[one.shards, shard] = max(claim.outlives, ends.get((one.shards, shard), 0))
+        return ends
+
+    def _standing(self) -> Iterator[tuple[Custody, ShardId, Claim]]:
+        """Yield the claims that have not ended. Another number of shards ends them all at once."""
+        ends = self._ends()
+        all_end = max(
+            (
+                min(ends.get((count, ShardId(shard)), 0) for shard in range(count))
+                for count in {one.shards for one in self}
+            ),
+            default=0,
+        )
+        for one in self:
+            for shard, claim in one.claims.items():
+                if one.at > max(all_end, ends[one.shards, shard]):
+                    yield one, shard, claim
