@@ -22,7 +22,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from benchmarks.crowd import Socket, frames_of
 from benchmarks.own_process import OwnProcess
 from crdt import Rows, VersionVector
-from presence_actors.actors.backup import restore
+from presence_actors.actors.backups.copying import restore
 from presence_actors.actors.directory import LinkSample
 from presence_actors.config import Knobs
 from presence_actors.core.ids import ShardId, user_topic

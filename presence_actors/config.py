@@ -535,6 +535,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: The folder for users' records, at the same path on each machine. If empty, `data` in the
     #: zone's state folder. With `NO_DATA`, records are kept in memory only.
     data: str = ""
+    #: The folder or the URL where the zone keeps its backups, and a start looks; empty for none.
+    backups: str = ""
     #: Whether to start without records in a folder that has those of another zone.
     share_data: bool = False
     #: The address at which gateways serve metrics. They use `metrics_port`, `metrics_port` + 1, ...
@@ -649,6 +651,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         for name in ("open", "dev"):
             if self.closed and getattr(self, name):
                 raise ConfigError("closed", self.closed, f"cannot be combined with {name}")
+        self._check_backups()
         self._check_pool()
         self._check_links()
         self._check_labels()
@@ -656,6 +659,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         self.knobs.check()
         self.limits.check()
         return self
+
+    def _check_backups(self) -> None:
+        if self.backups and self.data == NO_DATA:
+            raise ConfigError("backups", self.backups, "cannot be combined with data = none")
+        if re.match(r"\w+://[^/]*:[^/]*@", self.backups):
+            raise ConfigError("backups", "...", "must have no password, since it is logged")
 
     def _check_pool(self) -> None:
         if self.nodes_per_machine < 0:

@@ -84,6 +84,17 @@ groups:
             it.
           runbook: docs/storage.md#trouble-with-the-disk
 
+      - alert: PresenceBackupsFailing
+        expr: max by (zone, subject) (presence_trouble{kind="backups"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Zone {{ $labels.zone }} cannot use the home of its backups
+          description: >-
+            The folder or bucket is out of reach, slow, or refuses. Clients are served, but after a
+            start no write is confirmed until it answers. `presence status` has the cause.
+          runbook: docs/storage.md#backups
+
       - alert: PresenceCertificateUnfit
         expr: max by (zone, subject) (presence_trouble{kind="certificate"}) > 0
         for: 10m

@@ -6,6 +6,7 @@ event loop, use `asyncio.to_thread`. A process can be connected to only one Ray 
 """
 
 import contextlib
+import json
 import os
 import secrets
 import signal
@@ -21,6 +22,8 @@ import ray
 from msgspec.structs import replace
 from ray.exceptions import RayError
 
+from presence_actors.actors.backups.keeper import LAST_BACKUP_SECONDS
+from presence_actors.actors.backups.recall import recalled
 from presence_actors.actors.control import change_rules, machine_checks, preconditions
 from presence_actors.actors.control.readiness import (
     READY_SECONDS,
@@ -62,7 +65,7 @@ from presence_actors.actors.local.state_folder import (
     find_secret,
     not_running,
 )
-from presence_actors.actors.ray import actor_factory, connection, machine_tasks
+from presence_actors.actors.ray import actor_factory, connection, guardian, head, machine_tasks
 from presence_actors.actors.release import require_ray, this_release
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, generation_of
 from presence_actors.config import NO_DATA, ClusterConfig
@@ -75,13 +78,14 @@ from presence_actors.runtime.clock import SystemClock
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
 
-__all__ = ["Cluster", "start_or_attach"]
+__all__ = ["Cluster", "find_running", "start_or_attach"]
 
 _CALL_SECONDS: Final = 3.0
 #: The supervisor may wait for several actors, each with its own timeout, before it replies.
 _SUPERVISOR_SECONDS: Final = 10.0
 #: How long a failed or slow save gets to succeed. A worker repeats it within this time.
 _SAVE_SECONDS: Final = 3.0
+_TAKE_BACK_SECONDS: Final = 45.0
 _POLL_SECONDS: Final = 0.2
 _RAY_POLL_SECONDS: Final = 0.5
 _LINK_SECRET_BYTES: Final = 32
@@ -100,6 +104,8 @@ class Cluster:
         self._watchdog = watchdog
         #: The wanted generation, as last ordered or learnt.
         self._generation = ""
+        #: After `stop`: why the last backup is missing, if it is.
+        self.missing_backup: str | None = None
 
     # Starting.
 
@@ -230,7 +236,7 @@ class Cluster:
     ) -> None:
         """Wait until all gateways are ready, then wait briefly for links to the joined zones.
 
-        Also returns if shards stay closed because a file cannot be read; see `unread`.
+        Also returns if shards stay closed because they lack their records; see `unread`.
 
         Raises:
             Unavailable: An actor is not ready within `timeout_s`.
@@ -254,6 +260,10 @@ class Cluster:
             is_closed=lambda: self.unread() is not None,
         )
         self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
+        if self.config.data != NO_DATA and self._is_recorded():
+            self._folder.note_roll(
+                head.roll_of(self.config.zone) or self._folder.read_roll() or b""
+            )
 
     def _begin(self, settings: Settings, progress: Progress, *, ready_by: float | None) -> None:
         """Create the actors, and wait for them if given a deadline. A failure leaves none."""
@@ -302,6 +312,9 @@ class Cluster:
         is_unknown = settings.ended is None and self._state.local_ray is None
         if is_unknown and machine_tasks.has_served(settings, machines):
             settings = replace(settings, ended=WallMs(0))
+        if settings.config.backups:
+            progress("the backups")
+        settings = recalled(settings, [self._folder.read_roll(), head.roll_of(self.config.zone)])
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
         self._state = replace(self._state, generation=self._generation)
@@ -313,7 +326,7 @@ class Cluster:
                 # Asked in Ray's own environment, since these machines may lack ours.
                 unwanted = [
                     one
-                    for one in actor_factory.machine_addresses().values()
+                    for one in actor_factory.all_machines()
                     if one not in machines and actor_factory.run_on(one, os.path.isdir, folder)
                 ]
                 run_on = partial(actor_factory.run_on, settings=settings)
@@ -325,6 +338,11 @@ class Cluster:
         # Another machine may have started the zone in the meantime.
         with contextlib.suppress(ValueError):
             _create_supervisor(settings)
+        self._guard(settings)
+
+    def _guard(self, settings: Settings) -> None:
+        if settings.release.is_shipped:
+            actor_factory.ensure_guardian(self.config.zone)
 
     # Connecting.
 
@@ -446,9 +464,31 @@ class Cluster:
         return restart_wait(self._inspect_seats(gateways).values())
 
     def unread(self) -> str | None:
-        """Describe the shards that are closed because a file cannot be read, if there are any."""
-        workers = seats_of(self.config, "worker")
-        return unread_records(self._inspect_seats(workers, "report").values(), self.config)
+        """Describe the shards that stay closed without an operator or a machine, if any."""
+        reports = self._inspect_seats(seats_of(self.config, "worker"), "report").values()
+        if unread_records(reports, self.config) is None:
+            return None
+        return unread_records(reports, self.config, self.directory().backups)
+
+    def has_begun(self) -> bool:
+        """Return whether a worker has run. Waits a while for a supervisor that is starting."""
+        deadline = time.monotonic() + READY_SECONDS
+        while not self.directory().workers:
+            if time.monotonic() > deadline or any(one.trouble for one in self.descriptions()):
+                return False
+            time.sleep(_POLL_SECONDS)
+        return True
+
+    def lacks_environment(self, running: Settings) -> bool:
+        """Return whether this job has other packages or variables than the running zone."""
+        self._guard(running)
+        if not this_release().is_shipped:
+            return False
+        theirs, ours = (
+            json.loads(one.environment or "{}") | {"working_dir": ""}
+            for one in (running, machine_checks.for_this_release(running))
+        )
+        return bool(theirs != ours)
 
     def unposted(self) -> str | None:
         """Describe the stored triggers that cannot be posted for want of a webhook, if any."""
@@ -569,13 +609,26 @@ class Cluster:
         return running
 
     def restart_with(
-        self, changed: Settings, *, refuse_old_tokens: bool = False, over_ms: int = OVER_MS
+        self,
+        changed: Settings,
+        *,
+        refuse_old_tokens: bool = False,
+        over_ms: int = OVER_MS,
+        repeats: bool = True,
     ) -> None:
-        """Order a restart like `restart`, with a changed copy of `settings()`. Does not wait."""
+        """Order a restart like `restart`, with a changed copy of `settings()`. Does not wait.
+
+        Without `repeats`, processes that already have these settings keep running.
+        """
         running, release = self.settings_to_restart(), this_release()
+        is_restarting = self._is_restarting(running)
+        proven = (running.fallback if is_restarting else None) or running
+        # A supervisor of ours would otherwise pass its own Python on to that one.
+        proven = replace(proven, fallback=None, has_own_environment=not proven.release.is_shipped)
         wanted = replace(
             changed,
             release=release,
+            fallback=None if proven.release.digest == release.digest else proven,
             has_own_environment=running.has_own_environment or release != running.release,
         )
         if self._state.local_ray is None:
@@ -589,9 +642,7 @@ class Cluster:
             config = resized(config, nodes=nodes, replicas=config.replicas)
             wanted = replace(wanted, config=config)
         # Unchanged settings restart every process, unless the command only continues a restart.
-        is_repeated = generation_of(wanted) == running.generation and not self._is_restarting(
-            running
-        )
+        is_repeated = repeats and not is_restarting and generation_of(wanted) == running.generation
         order = Order(
             number=changed.order.number,
             restarts=changed.order.restarts + is_repeated,
@@ -601,6 +652,9 @@ class Cluster:
         wanted = replace(wanted, order=order)
         wanted = replace(wanted, generation=generation_of(wanted))
         self._order(running, wanted, refuse_old_tokens=refuse_old_tokens)
+        if (failed := head.failed_release(config.zone)) and failed.digest == release.digest:
+            head.note_failed(config.zone, None)
+        self._guard(wanted)
 
     def change(self) -> Change | None:
         """Return the progress of the change that is under way, or None if there is none."""
@@ -616,11 +670,12 @@ class Cluster:
             timeout_s: A time limit for the wait. The change itself has none.
 
         Raises:
-            PresenceError: The change has halted, or another has replaced it.
+            PresenceError: The change has halted or was taken back, or another has replaced it.
             Unavailable: The time is up, or the supervisor does not answer.
         """
         zone, awaited = self.config.zone, (_unsized(self.config), self._generation)
-        answered = began = time.monotonic()
+        answered = began = going = time.monotonic()
+        taken_back: head.FailedRelease | None = None
         while timeout_s is None or time.monotonic() - began < timeout_s:
             try:
                 overview = self._learn_config()
@@ -631,12 +686,19 @@ class Cluster:
             else:
                 answered = time.monotonic()
                 if (_unsized(overview.config), overview.generation) != awaited:
-                    raise PresenceError(
-                        f"another command has replaced this change of cluster {zone}"
-                    )
+                    failed = head.failed_release(zone)
+                    if failed is None or failed.digest != this_release().digest:
+                        raise PresenceError(
+                            f"another command has replaced this change of cluster {zone}"
+                        )
+                    awaited, taken_back = (_unsized(overview.config), overview.generation), failed
+                if overview.change is None and taken_back:
+                    raise PresenceError(taken_back.text)
                 if overview.change is None:
                     return
-                if overview.change.is_halted:
+                if not overview.change.is_halted:
+                    going = time.monotonic()
+                elif time.monotonic() - going > self._halt_seconds(overview, taken_back):
                     raise PresenceError(overview.change.explain_halt())
                 action, step = overview.change.action or "preparing", overview.change.step
                 progress(step if step == action else f"{action}: {step}")
@@ -645,6 +707,13 @@ class Cluster:
             what=f"the change is not complete in time, and goes on ({command_for(zone, 'status')})",
             where=f"cluster {zone}",
         )
+
+    def _halt_seconds(self, overview: Overview, taken_back: object) -> float:
+        """Return how long to wait for the supervisor to end a halt by taking a release back."""
+        with contextlib.suppress(Unavailable):
+            is_new = overview.change and overview.change.starting and self.settings().fallback
+            return _TAKE_BACK_SECONDS if is_new or taken_back else 0.0
+        return _TAKE_BACK_SECONDS
 
     def _order(
         self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool = False
@@ -682,10 +751,10 @@ class Cluster:
         Raises:
             UsageError: One of them cannot run the release.
         """
-        machines = actor_factory.wanted_machines(wanted.config)
         used: Collection[str] = ()
         with contextlib.suppress(PresenceError, RayError):
             used = [one.host for one in self.descriptions()]
+        machines = actor_factory.wanted_machines(wanted.config, used)
         machines = {at: node for at, node in machines.items() if at in used} or machines
         if wanted.release == this_release() and (wanted.has_own_environment or wanted.environment):
             machine_checks.require_ready(wanted, machines)
@@ -929,6 +998,13 @@ class Cluster:
                 return self._wait_until_saved()
         return None
 
+    def backup_trouble(self) -> str:
+        """Return why the running cluster cannot write its backups, or ""."""
+        if self.config.backups and self.is_alive():
+            with contextlib.suppress(RayError, PresenceError):
+                return self.directory().backups.trouble
+        return ""
+
     def stop(self) -> str | None:
         """Stop the cluster and every process of its local Ray, and clean up after them.
 
@@ -992,6 +1068,25 @@ class Cluster:
         self._end_local()
         return lost
 
+    def _is_running(self, progress: Progress, deadline: float) -> bool:
+        """Return whether the zone has a supervisor at work. Otherwise end what is left of it."""
+        zone = self.config.zone
+        while True:
+            if self._has_supervisor():
+                with contextlib.suppress(Unavailable):
+                    if not self._learn_config().is_stopped:
+                        return True
+                    break
+            elif not (guardian.NAME in actor_factory.actor_names(zone) and head.is_wanted(zone)):
+                break
+            if time.monotonic() > deadline:
+                raise Unavailable(what="its supervisor does not answer", where=f"cluster {zone}")
+            progress("the supervisor")
+            time.sleep(_RAY_POLL_SECONDS)
+        progress("the end of an earlier run")
+        self.stop()
+        return False
+
     def _end_local(self) -> None:
         connection.close()
         if self._state.local_ray is not None:
@@ -1002,11 +1097,21 @@ class Cluster:
             self._folder.forget()
 
     def _close_actors(self) -> None:
-        supervisor = self._find(SUPERVISOR)
+        zone = self.config.zone
+        supervisor: Any = self._find(SUPERVISOR)
+        # Stop these first. Otherwise they would re-create the killed actors.
+        actor_factory.end_actor(guardian.NAME, zone)
         if supervisor is not None:
-            # Stop the supervisor first. Otherwise it would re-create the killed actors.
+            timeout_s = 2 * _CALL_SECONDS + LAST_BACKUP_SECONDS * bool(self.config.backups)
+            self.missing_backup = "the supervisor did not answer" if self.config.backups else None
             with contextlib.suppress(RayError):
-                ray.get(supervisor.stop.remote(), timeout=2 * _CALL_SECONDS)
+                call: ray.ObjectRef[str | None] = supervisor.stop.remote()
+                self.missing_backup = ray.get(call, timeout=timeout_s)
+                if self.config.data != NO_DATA and (roll := head.roll_of(zone)):
+                    self._folder.note_roll(roll)
+                elif self.config.data != NO_DATA and head.has_no_records(zone):
+                    self._folder.note_roll(None)
+        head.note_wanted(zone, None)
 
     def _end_actors(self) -> None:
         zone = self.config.zone
@@ -1130,7 +1235,7 @@ def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
     tied: bool,
     progress: Progress,
 ) -> Cluster:
-    """Start a cluster like `Cluster.start_with`, or return the one that this machine has started.
+    """Start a cluster like `Cluster.start_with`, or return the one that is running.
 
     An external Ray may be booting or have lost its state. The start waits until it has `machines`
     machines; with 0, it must already be running. `require_same` gets the settings of a running
@@ -1140,14 +1245,10 @@ def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
         UsageError: The cluster is running on another Ray.
         Unavailable: Ray does not answer, or has too few machines in time.
     """
-    zone, folder = requested.config.zone, StateFolder(state_dir)
-    if address is not None:
-        preconditions.require_valid(requested, folder)
-        _prepare_ray(
-            address, folder, requested.config, progress, machines=machines, timeout_s=timeout_s
-        )
-    state = folder.read()
-    if state is None or not state.is_alive():
+    cluster = find_running(requested, state_dir, address, machines, timeout_s, progress)
+    if cluster is None:
+        if machines and requested.config.nodes_per_machine:
+            requested = replace(requested, config=sized_for(requested.config, machines))
         return Cluster.start_with(
             requested,
             state_dir=state_dir,
@@ -1157,56 +1258,56 @@ def start_or_attach(  # noqa: PLR0913  # the arguments of `Cluster.start_with`
             tied=tied,
             progress=progress,
         )
-    cluster = Cluster.attach(zone, state_dir=state_dir)
-    if address != (state.address if state.local_ray is None else None):
-        cluster.disconnect()
-        raise UsageError(
-            f"cluster {zone} is already running with different --address "
-            f"({command_for(zone, 'status')})",
-            remedy=f"stop it with: {command_for(zone, 'down')}",
-        )
     require_same(cluster.settings())
     if wait:
         cluster.wait_ready(progress, timeout_s=timeout_s)
     return cluster
 
 
-def _prepare_ray(
-    address: str,
-    folder: StateFolder,
-    config: ClusterConfig,
-    progress: Progress,
-    *,
+def find_running(
+    requested: Settings,
+    state_dir: Path,
+    address: str | None,
     machines: int,
     timeout_s: float,
-) -> None:
-    """Unless the Ray runs the zone, forget any record of it there, and wait for the machines.
-
-    A start without all machines would lack the records on the missing ones.
-    """
-    zone, state = config.zone, folder.read()
-    if state is not None and state.server is not None and not state.is_alive():
-        state = replace(state, address=address)  # As good as a cluster that this Ray has lost.
-    if state is not None and state.address != address:
-        return  # The start reports that the zone runs elsewhere, or cleans up after it.
-    deadline = time.monotonic() + timeout_s
+    progress: Progress,
+) -> Cluster | None:
+    """Return the running zone. Otherwise clean up after it, and wait as `start_or_attach` does."""
+    zone, folder = requested.config.zone, StateFolder(state_dir)
+    deadline, state = time.monotonic() + timeout_s, folder.read()
+    if state is not None and state.is_alive():
+        if address != (state.address if state.is_external else None):
+            raise UsageError(
+                f"cluster {zone} is already running with different --address "
+                f"({command_for(zone, 'status')})",
+                remedy=f"stop it with: {command_for(zone, 'down')}",
+            )
+        if address is None:
+            return Cluster.attach(zone, state_dir=state_dir)
+    if address is None or (state is not None and state.local_ray is not None):
+        return None  # The start cleans up after a local Ray.
+    preconditions.require_valid(requested, folder)
     _wait_for_ray(address, zone, progress, deadline=deadline if machines else 0)
     if actor_factory.actor_names(zone):
-        return
-    if state is not None:
+        cluster = Cluster.find(zone, state_dir=state_dir, address=address)
+        if cluster._is_running(progress, deadline):  # noqa: SLF001  # a part of its start
+            return cluster
+        _wait_for_ray(address, zone, progress, deadline=deadline)
+    elif state is not None:
         with folder.locked():
             folder.note_end(folder.read_end())
             folder.forget()
-    label = config.machine_label
+    label = requested.config.machine_label
     while machines and len(present := actor_factory.answering_machines(label)) < machines:
         if time.monotonic() > deadline:
             raise Unavailable(
                 what=f"Ray has {len(present)} of {machines} machines ({', '.join(present)}); "
-                "start Ray on the others, or lower --machines",
+                f"start Ray on the others{', or lower --machines' * (machines > 1)}",
                 where=address,
             )
         progress(f"{machines - len(present)} of {machines} machines")
         time.sleep(_RAY_POLL_SECONDS)
+    return None
 
 
 def _wait_for_ray(address: str, zone: str, progress: Progress, *, deadline: float) -> None:

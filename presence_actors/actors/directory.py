@@ -20,7 +20,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.shared.doubt_lease import Testimony
-from presence_actors.core.shared.placement import Progress
+from presence_actors.core.shared.placement import Progress, workers_of
 from presence_actors.core.views import GatewayView, HttpSessionsView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
@@ -240,6 +240,8 @@ class Overview(Portable, frozen=True):
     generation: str
     #: None if the cluster is as wanted.
     change: Change | None
+    #: Whether a command has begun to stop it.
+    is_stopped: bool = False
 
 
 class Directory(Portable, frozen=True):
@@ -302,6 +304,9 @@ def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
 
 def cluster_changed(directory: Directory) -> ClusterChanged:
     """Convert the directory to an event for machines."""
+    # A worker without shards is about to stop, and its file will go.
+    placed = workers_of(directory.layout) if directory.layout else ()
+    witnesses = (one for one in directory.workers if one.name in placed)
     return ClusterChanged(
         [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
         {entry.name: entry.url for entry in directory.gateways},
@@ -310,7 +315,7 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
         reports=list(directory.zones),
         layout=directory.layout,
         roster=directory.roster,
-        witnesses={one.node: one.witness_at for one in directory.workers if one.witness_at},
+        witnesses={one.node: one.witness_at for one in witnesses if one.witness_at},
         is_sealed=directory.backups.is_sealed,
     )
 
@@ -424,6 +429,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     key_files: dict[str, int] = {}
     #: Whether the data folder lies where Ray or the system deletes files.
     has_temporary_data: bool = False
+    #: The kind of its file system, such as `ext4`.
+    data_file_system: str = ""
     niceness: int = 0
     oom_score_adj: int = 0
     #: Whether the variables that it has inherited leave Ray's memory monitor on.

@@ -31,6 +31,7 @@ from presence_actors.actors.ray.context import (
     show_state,
     token_file,
 )
+from presence_actors.actors.release import keep_installed
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime, exit_on_failure
@@ -73,6 +74,7 @@ class NodeActor:
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
         if settings.environment:
             lower_kill_priority()
+            keep_installed()
             raise_descriptor_limit()
         self._settings = settings
         roles = " and ".join(f"{seat.role} {seat.node_name}" for seat in seats)

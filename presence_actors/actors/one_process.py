@@ -12,12 +12,15 @@ import fcntl
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
+from inspect import isawaitable
 from itertools import permutations
 from pathlib import Path
 from typing import Final, Self
 
 from msgspec.structs import replace
 
+from presence_actors.actors.backups.keeper import BackupKeeper
+from presence_actors.actors.backups.recall import recalled
 from presence_actors.actors.control import preconditions
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import Fault, Seat, actors_of
@@ -27,7 +30,7 @@ from presence_actors.actors.health.diagnosis import (
     unread_records,
     unsaved_records,
 )
-from presence_actors.actors.local.state_folder import end_file_in, read_end, write_end
+from presence_actors.actors.local.state_folder import StateFolder, end_file_in, read_end, write_end
 from presence_actors.actors.seats.gateway import HostedGateway
 from presence_actors.actors.seats.hosting import host_seats
 from presence_actors.actors.seats.process import SeatRuntime
@@ -59,8 +62,9 @@ class OneProcessZone:
         settings: The configuration and the secrets. With port 0, each gateway takes a free one.
         on_broken: Called if a machine fails, which only a bug can cause. Its seat is dead by then.
         limits: The limits of each gateway's edge.
-        open_shards: Whether to serve without the records of files that cannot be read.
+        open_shards: Whether to serve without the records that are missing.
         awaits_clients: Whether absent users are unknown while those of an earlier run may return.
+        state: The state folder, which remembers the records that a start should find.
     """
 
     def __init__(
@@ -71,13 +75,18 @@ class OneProcessZone:
         limits: EdgeLimits | None = None,
         open_shards: bool = False,
         awaits_clients: bool = True,
+        state: StateFolder | None = None,
     ) -> None:
         self._settings = settings
         self._on_broken = on_broken
         self._limits = limits
         self._opens_shards = open_shards
         self._awaits_clients = awaits_clients
+        self._state = state if settings.data_folder else None
         self._supervision = Supervision(settings.config, started=_CLOCK.now().instant)
+        #: Set once the zone has its directory.
+        self._backups: tuple[BackupKeeper, asyncio.Task[None]] | None = None
+        self._has_served = False
         self._cleanup = contextlib.AsyncExitStack()
         self._is_broken = False
         self.seats: dict[Seat, HostedWorker | HostedGateway] = {}
@@ -85,6 +94,8 @@ class OneProcessZone:
         self.ended = settings.ended
         #: After the end: describes the changes that could not be saved, if there are any.
         self.lost: str | None = None
+        #: After the end: why the last backup is missing, if it is.
+        self.missing_backup: str | None = None
 
     async def __aenter__(self) -> Self:
         """Start all seats, and wait until they are ready.
@@ -165,9 +176,13 @@ class OneProcessZone:
         await self.gateways[self.require_node(node)].kill()
 
     async def _start(self) -> None:
-        if not self._awaits_clients:
-            self.ended = None
-        settings = replace(self._settings, ended=self.ended)
+        roll = None if self._state is None else self._state.read_roll()
+        settings = recalled(replace(self._settings, ended=self.ended), [roll])
+        self.ended = settings.ended if self._awaits_clients else None
+        settings, is_sealed = replace(settings, ended=self.ended), settings.remembered.is_sealed
+        self._supervision = Supervision(
+            settings.config, started=_CLOCK.now().instant, is_sealed=is_sealed
+        )
         runtime = partial(
             SeatRuntime,
             ray_node=_LOOPBACK,
@@ -183,20 +198,43 @@ class OneProcessZone:
         now = _CLOCK.now()
         self._supervision.renew_directory(instant=now.instant, wall=now.wall)
         self._publish()
+        keeper = BackupKeeper(
+            settings,
+            self._supervision,
+            ask=self._ask,
+            on_change=self._publish,
+            remember=self._state.note_roll if self._state else lambda _roll: None,
+        )
+        self._backups = keeper, asyncio.create_task(keeper.run())
+        self._backups[1].add_done_callback(self._check_task)
         while not self._is_ready():
             if self._is_broken or _CLOCK.now().instant > now.instant + _READY_SECONDS * 1_000:
                 raise Unavailable(what="the server has not become ready; see its log", where="")
             await asyncio.sleep(_POLL_SECONDS)
+        self._has_served = True
+        if self._state is not None and roll is None:
+            self._state.note_roll(b"")
+
+    async def _ask(self, seat: Seat, method: str, *arguments: object) -> object:
+        result: object = getattr(self.seats[seat], method)(*arguments)
+        return await result if isawaitable(result) else result
+
+    def _check_task(self, task: "asyncio.Task[None]") -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._break(error)
 
     def _is_ready(self) -> bool:
         """Return whether all seats serve. No peer can come, so closed shards end the start."""
+        config, backups = self._settings.config, self._supervision.directory.backups
         if all(one.seat_state().is_ready for one in self.seats.values()):
-            return True
-        if unread := unread_records((one.report() for one in self.workers), self._settings.config):
+            return not backups.is_sealed or bool(backups.trouble)
+        if unread := unread_records((one.report() for one in self.workers), config, backups):
             if not self._opens_shards:
+                folder = self._settings.data_folder
                 raise UsageError(
                     unread,
-                    remedy="mend the file, or run `presence restore BACKUP --data FOLDER`, "
+                    remedy="check --data and mend the file, or run "
+                    f"`presence restore {config.backups or 'BACKUP'} --data {folder}`, "
                     "or accept the loss by starting once with "
                     "--open-shards (for a Server, open_shards=True)",
                 )
@@ -207,7 +245,15 @@ class OneProcessZone:
     async def _stop(self) -> None:
         # In this order. Otherwise a worker could acknowledge an intent after closing its file.
         await asyncio.gather(*(one.stop() for one in self.gateways))
+        keeper = None
+        if self._backups is not None:
+            self._backups[1].cancel()
+            keeper = self._backups[0] if self._has_served and not self._is_broken else None
+        if keeper is not None:
+            self.missing_backup = await keeper.finish(is_complete=True)
         await asyncio.gather(*(one.stop() for one in self.workers))
+        if keeper is not None and self._state is not None:
+            await keeper.remember_roll(is_last=True)
         if self._settings.data_folder is not None and not self._is_broken:
             reports = (one.report() for one in self.workers)
             self.lost = unsaved_records(reports, self._settings.config)

@@ -5,8 +5,11 @@ later release gives Ray another command for them. One that a job has brought is 
 installs it on each machine by itself.
 """
 
+import contextlib
+import fcntl
 import hashlib
 import importlib
+import os
 import platform
 import re
 import shlex
@@ -23,9 +26,11 @@ import msgspec
 from presence_actors.errors import UsageError
 
 __all__ = [
+    "IN_A_JOB",
     "Installation",
     "Release",
     "is_temporary",
+    "keep_installed",
     "print_installation",
     "require_ray",
     "require_wheel_installed",
@@ -39,6 +44,7 @@ _SOURCES: Final = (".py", ".js", ".html", ".css")
 _DIGEST_BYTES: Final = 4
 #: The folder of Ray's session in which it unpacks and installs what jobs bring.
 _RAY_RESOURCES: Final = "runtime_resources"
+IN_A_JOB: Final = "in a job's folder, which Ray deletes; give an absolute path, or a URL"
 _OUR_WHEEL: Final = re.compile(
     r"\$\{?RAY_RUNTIME_ENV_CREATE_WORKING_DIR\}?/((?:\S*/)?presence_actors-\S*\.whl)"
 )
@@ -119,6 +125,14 @@ def _digest(paths: Iterable[PurePath], read: Callable[[PurePath], bytes]) -> str
 def is_temporary(path: str) -> bool:
     """Return whether a path is among the files of a job, which Ray deletes."""
     return _RAY_RESOURCES in PurePath(path).parts
+
+
+def keep_installed() -> None:
+    """Lock what Ray has installed for this process, so that the system's cleaner spares it."""
+    for folder in Path(this_release().folder).parents:
+        if folder.name == _RAY_RESOURCES:
+            with contextlib.suppress(OSError):
+                fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def require_wheel_installed(environment: Mapping[str, Any]) -> None:

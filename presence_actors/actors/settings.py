@@ -48,7 +48,7 @@ class Remembered(msgspec.Struct, frozen=True):
 
     #: The rolls of the state folder, of Ray's head and of the backups (`core.replica.roll`).
     roll: tuple[Custody, ...] = ()
-    #: False if there are backups, or their home has not answered.
+    #: False if one of them knows of a run with records, or has not answered.
     may_be_new: bool = True
     #: As in `BackupState`.
     is_sealed: bool = False
@@ -95,6 +95,8 @@ class Settings(Portable, frozen=True, kw_only=True):
     #: Ray's runtime environment for the processes, as JSON. Empty on a Ray of our own.
     environment: str = ""
     order: Order = Order()
+    #: The settings of the release before, to which a rolling restart returns if a node fails.
+    fallback: "Settings | None" = None
     #: Actors of another generation are restarted (`generation_of`).
     generation: str = ""
 
@@ -130,6 +132,7 @@ def generation_of(settings: Settings) -> str:
         config=msgspec.structs.replace(settings.config, nodes=1, workers=1, gateways=1, replicas=1),
         allowed_origins=tuple(sorted({*settings.allowed_origins})),
         remembered=Remembered(),
+        fallback=None,
         key_files={},
         file_keys=(),
         has_own_environment=False,

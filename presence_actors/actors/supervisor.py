@@ -22,9 +22,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 from ray.exceptions import ActorDiedError, ActorUnavailableError, RayError, RayTaskError
 
+from presence_actors.actors.backups.keeper import BackupKeeper
 from presence_actors.actors.control.levelling import ROUND_MS, Leveller
 from presence_actors.actors.control.machine_checks import MachineWatch
 from presence_actors.actors.control.readiness import READY_SECONDS
@@ -43,12 +43,14 @@ from presence_actors.actors.directory import (
     actors_of,
     seat_of,
 )
+from presence_actors.actors.errands import Errands, take_back
 from presence_actors.actors.local.state_folder import command_for
 from presence_actors.actors.portable import repr_of_actors
-from presence_actors.actors.ray import actor_factory
+from presence_actors.actors.ray import actor_factory, head
 from presence_actors.actors.ray.actor_factory import in_thread
 from presence_actors.actors.ray.context import is_restarted, ray_node, show_state
 from presence_actors.actors.ray.folders import Folders, Resident
+from presence_actors.actors.release import keep_installed
 from presence_actors.actors.seats.process import exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeId, name_of
@@ -74,6 +76,8 @@ _CALL_SECONDS: Final = 2.0
 _RESTART_MS_MAX: Final = 10_000
 #: Timeout for an actor to close its connections, and again to save its records.
 _CLOSE_SECONDS: Final = 10.0
+#: Timeout for a worker to give or take a part of a backup.
+_RECORDS_SECONDS: Final = 30.0
 #: How long a question waits for a successor's first round; less than a command waits for it.
 _TAKEOVER_SECONDS: Final = 8.0
 #: How often the machines are listed, once a cluster has had more than one.
@@ -97,7 +101,11 @@ class SupervisorActor:
         self.caption = f"presence {settings.release.version}: supervisor of {zone}"
         self._settings = settings
         self._clock = SystemClock()
-        self._supervision = Supervision(settings.config, started=self._clock.now().instant)
+        self._supervision = Supervision(
+            settings.config,
+            started=self._clock.now().instant,
+            is_sealed=settings.remembered.is_sealed,
+        )
         is_ordered = settings.order.number > 0 and not (
             settings.order.is_handover or is_restarted()
         )
@@ -110,14 +118,32 @@ class SupervisorActor:
         self._fetches: Counter[NodeId] = Counter()
         self._folders = Folders(settings)
         self._machines = MachineWatch(settings)
-        self._record = _Record(settings)
+        self._record = head.DirectoryRecord(settings)
         self._round_done = asyncio.Event()
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
+        residents = partial(_residents, self._supervision, self._handles)
+        self._errands = Errands(
+            settings,
+            self._supervision,
+            self._machines,
+            self._folders,
+            ask=self._ask,
+            residents=residents,
+        )
+        self._backups = BackupKeeper(
+            settings,
+            self._supervision,
+            ask=partial(self._ask, timeout_s=_RECORDS_SECONDS),
+            on_change=self._has_work.set,
+            remember=partial(head.note_roll, settings.config.zone),
+        )
+        self._stopping: asyncio.Task[str | None] | None = None
         if settings.environment:
             lower_kill_priority()
-        loop = asyncio.get_running_loop()
-        self._tasks = [*map(loop.create_task, (self._watch(), self._watch_machines()))]
+            keep_installed()
+        jobs = (self._watch(), self._watch_machines(), _keep(self._backups, self._round_done))
+        self._tasks = [*map(asyncio.create_task, jobs)]
         for task in self._tasks:
             exit_on_failure(task)
 
@@ -137,7 +163,8 @@ class SupervisorActor:
         # Until its own first plan, the directory has the predecessor's change, or none.
         if self._reconciler.is_changing and not self._supervision.has_plan:
             change = Change("taking over")
-        return Overview(self._settings.config, self._settings.generation, change)
+        settings, is_stopped = self._settings, self._stopping is not None
+        return Overview(settings.config, settings.generation, change, is_stopped)
 
     async def settings(self) -> Settings:
         """Return the wanted settings."""
@@ -204,16 +231,35 @@ class SupervisorActor:
         _log.warning("MachineRemoved machine=%s", machine)
         return await self._publish_directory()
 
-    async def stop(self) -> None:
-        """Stop re-creating actors, and have them close their connections and files cleanly."""
-        _log.info("ClusterStopping")
-        await self._wait_for_first_round(_CALL_SECONDS)
-        for task in self._tasks:
-            task.cancel()
-        # In this order. Otherwise a worker could acknowledge an intent after closing its file.
-        for method in ("stop", "save_and_close"):
-            calls = [self._call(handle, method) for handle in self._handles.values()]
-            await asyncio.gather(*calls, return_exceptions=True)
+    async def stop(self) -> str | None:
+        """Stop re-creating actors, and have them close their connections and files cleanly.
+
+        Returns:
+            Why the last backup is missing, if it is. A second call gets the same answer.
+        """
+
+        async def call_all(method: str, timeout_s: float = _CALL_SECONDS) -> bool:
+            calls = [self._call(one, method, timeout_s=timeout_s) for one in self._handles.values()]
+            return not any(await asyncio.gather(*calls, return_exceptions=True))
+
+        async def stop() -> str | None:
+            _log.info("ClusterStopping")
+            await self._wait_for_first_round(_CALL_SECONDS)
+            self._errands.cancel()
+            for task in self._tasks:
+                task.cancel()
+            supervision, has_backups = self._supervision, bool(self._settings.config.backups)
+            # In this order. Otherwise a worker could acknowledge an intent after closing its file.
+            is_quiet = await call_all("stop", _CLOSE_SECONDS if has_backups else _CALL_SECONDS)
+            is_all = self._handles.keys() == supervision.actors.keys()
+            is_all &= not supervision.directory.replaced(supervision.directory.roster)
+            trouble = await self._backups.finish(is_complete=is_quiet and is_all)
+            await call_all("save_and_close")
+            await self._backups.remember_roll(is_last=True)
+            return trouble
+
+        self._stopping = self._stopping or asyncio.create_task(stop())
+        return await asyncio.shield(self._stopping)
 
     async def _wait_for_first_round(self, timeout_s: float = _TAKEOVER_SECONDS) -> None:
         """Give a successor time to find the actors. Otherwise it would report none."""
@@ -225,6 +271,9 @@ class SupervisorActor:
         if not self._is_first:
             await self._take_over()
         supervision, reconciler = self._supervision, self._reconciler
+        if self._settings.environment:
+            with contextlib.suppress(TimeoutError, RayError):
+                await in_thread(head.note_wanted, self._settings.config.zone, self._settings)
         while True:
             answered = await asyncio.gather(*map(self._check_actor, supervision.actors))
             await self._recover()
@@ -274,7 +323,9 @@ class SupervisorActor:
             # Read before the list, which then cannot have a machine that Ray has given up since.
             directory = supervision.directory
             with contextlib.suppress(TimeoutError, RayError):
-                listed = await asyncio.to_thread(actor_factory.machines, self._settings.config)
+                listed = await asyncio.to_thread(
+                    actor_factory.machines, self._settings.config, supervision.machines()
+                )
                 now = self._clock.now().instant
                 machines = self._machines.judged(listed, supervision.ray_nodes(), now)
                 seen.update(machines, directory.files.running.values())
@@ -282,8 +333,12 @@ class SupervisorActor:
                 successor = succession.successor(
                     machines, ray_node(), now, is_changing=reconciler.is_changing
                 )
-                if successor and self._round_done.is_set() and (not ordering or ordering.done()):
-                    ordering = asyncio.create_task(_order_successor(successor))
+                if self._round_done.is_set() and (not ordering or ordering.done()):
+                    if (fallback := succession.fallback()) and (change := supervision.change):
+                        ordering = asyncio.create_task(_take_back(self._settings, fallback, change))
+                    elif successor:
+                        ordering = asyncio.create_task(_order_successor(successor))
+                self._errands.begin_due(machines, now)
                 # A worker that left for home now would miss the file that is fetched for it.
                 is_resizing = successor is not None and successor.config != self._settings.config
                 may_move = not (self._folders.is_searching or is_resizing)
@@ -295,7 +350,7 @@ class SupervisorActor:
                     await _level(supervision, leveller, self._ask, now)
             if self._settings.environment:
                 show_state("SupervisorActor", "changing" if reconciler.is_changing else "watching")
-            is_alone = len(seen) == 1 and directory.version
+            is_alone = len(seen) == 1 and directory.version and not reconciler.is_changing
             await asyncio.sleep(_SETTLED_SECONDS if is_alone else _MACHINES_SECONDS)
 
     async def _clear_machines(self, directory: Directory, machines: Mapping[str, Any]) -> None:
@@ -388,16 +443,20 @@ class SupervisorActor:
         with contextlib.suppress(TimeoutError, RayError):
             await in_thread(actor_factory.end_actor, name, self._settings.config.zone)
             self._handles.pop(name, None)
+            self._errands.note_started(name)
             supervision.remove(name)
             supervision.note_ended(closed["worker"])
 
-    async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+    async def _ask(
+        self, seat: Seat, method: str, *arguments: object, timeout_s: float = _CALL_SECONDS
+    ) -> Any:  # noqa: ANN401
         """Call a method of a seat. Return None if its actor does not answer."""
         now = self._clock.now().instant
         for name in self._actors_at([seat]):
             if self._supervision.silent_ms(name, now) is None:
+                call = partial(self._call, self._handles[name], timeout_s=timeout_s)
                 with contextlib.suppress(TimeoutError, RayError):
-                    return await self._call(self._handles[name], "ask", seat, method, *arguments)
+                    return await call("ask", seat, method, *arguments)
         return None
 
     async def _wait_for_change(self) -> None:
@@ -410,7 +469,8 @@ class SupervisorActor:
             with contextlib.suppress(RayError):
                 await self._handles[name].wait_for_change.remote(known, _SETTLED_SECONDS)
 
-        self._has_work.clear()
+        if self._supervision.is_settled():  # Otherwise the directory has changed since.
+            self._has_work.clear()
         waits = [
             asyncio.create_task(self._has_work.wait()),
             *(asyncio.create_task(wait_at(name)) for name in self._supervision.actors),
@@ -444,6 +504,7 @@ class SupervisorActor:
             for description in await self._describe(name):
                 self._supervision.learn(description)
             self._never_run.discard(name)
+            self._errands.note_started(name)
         except (TimeoutError, ActorUnavailableError, RayTaskError, ValueError) as error:
             # The actor is partitioned or still starting. The next round retries.
             _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
@@ -455,6 +516,7 @@ class SupervisorActor:
             if has_failed and name not in self._supervision.adopted:
                 reason = str(error).strip().rpartition("\n")[2].strip()
                 _log.error("ActorFailed name=%s reason=%r", name, reason)
+                self._errands.note_failed(name, reason, now)
                 for seat in seats:
                     self._supervision.fail(seat, reason, now, generation=self._settings.generation)
             else:
@@ -494,10 +556,13 @@ class SupervisorActor:
         if name in actors_of(settings.config) and (machine := await self._place(name)):
             create = partial(_create_node, name, settings, first=first, machine=machine)
             self._handles[name] = await in_thread(create)
+            self._errands.note_created(name, machine, self._clock.now().instant)
         return name in self._handles
 
     async def _place(self, name: str) -> str | None:
-        listed = await in_thread(actor_factory.machines, self._settings.config)
+        listed = await in_thread(
+            actor_factory.machines, self._settings.config, self._supervision.machines()
+        )
         used, now = self._supervision.ray_nodes(), self._clock.now().instant
         machines, answers = self._machines.judged(listed, used, now), []
         if lost := self._reconciler.lost_machine(name, machines):
@@ -559,41 +624,19 @@ class SupervisorActor:
             )
 
 
-class _Record:
-    """Keeps the directory at Ray's head, before any actor gets it.
+async def _keep(backups: BackupKeeper, round_done: asyncio.Event) -> None:
+    await round_done.wait()
+    while not backups.directory().workers:  # noqa: ASYNC110  # the directory has no event
+        await asyncio.sleep(_CHANGING_SECONDS)
+    await backups.run()
 
-    A supervisor that restarts behind a cut would otherwise take the machines that it reaches for
-    the whole zone. And one that is cut off from the head, and so is replaced, publishes nothing.
-    """
 
-    _KEY: Final = "directory"
-
-    def __init__(self, settings: Settings) -> None:
-        self._zone = settings.config.zone
-        #: Tells it from the record of another release, or of an earlier cluster.
-        self._author = f"{settings.generation}/\n".encode()
-        self._version = 0
-        self._writing: asyncio.Future[None] | None = None
-
-    async def read(self) -> Directory:
-        """Return the directory that an earlier supervisor has written, or an empty one."""
-        found = await in_thread(actor_factory.stored, self._KEY, self._zone) or b""
-        if not found.startswith(self._author):
-            return Directory()
-        return Directory.from_bytes(found.removeprefix(self._author))
-
-    async def write(self, directory: Directory) -> None:
-        """Return once the head has this directory or a newer one, or raise `TimeoutError`."""
-        async with asyncio.timeout(_CLOSE_SECONDS):
-            while self._version < directory.version:
-                # A call waits for as long as the head is away, so there is one at a time.
-                if self._writing is None or self._writing.done():
-                    self._writing = asyncio.ensure_future(asyncio.to_thread(self._put, directory))
-                await asyncio.shield(self._writing)
-
-    def _put(self, directory: Directory) -> None:
-        actor_factory.store(self._KEY, self._zone, self._author + msgspec.msgpack.encode(directory))
-        self._version = directory.version
+async def _take_back(failed: Settings, fallback: Settings, change: Change) -> None:
+    try:
+        await asyncio.to_thread(take_back, failed, fallback, change.step)
+    except (RayError, ValueError) as error:
+        _log.error("SuccessorFailed reason=%r", repr(error))
+    await asyncio.sleep(_SETTLED_SECONDS)
 
 
 async def _order_successor(settings: Settings) -> None:

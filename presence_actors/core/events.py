@@ -145,6 +145,9 @@ class DiskRead(msgspec.Struct, frozen=True, tag=True):
 class OpenRequested(msgspec.Struct, frozen=True, tag=True):
     """An operator lets the shards that wait for their records serve without them."""
 
+    #: None for all.
+    shards: list[ShardId] | None = None
+
 
 class SaveAnswered(msgspec.Struct, frozen=True, tag=True):
     """A `Save` has ended. A failed one has changed nothing."""

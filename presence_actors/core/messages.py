@@ -397,6 +397,8 @@ class Custody(msgspec.Struct, frozen=True):
     claims: dict[ShardId, Claim]
     #: The keepers of each of the zone's machines.
     witnesses: tuple[tuple[Keeper, ...], ...]
+    #: Until it has saved a roll, as on a full disk: the keeper by which its file is known.
+    follows: Keeper | None = None
 
 
 class RollCall(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

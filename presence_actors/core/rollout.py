@@ -70,6 +70,8 @@ class Running(msgspec.Struct, frozen=True):
     accepts: bool = True
     #: Whether a `Drain` keeps its gateway from accepting clients. An operator's drain is not one.
     is_draining: bool = False
+    #: Whether proxies may still send it requests, which it answers with 503.
+    is_awaited: bool = False
     #: The connections or the sessions of its gateway, whichever are more.
     clients: int = 0
     http_sessions: HttpSessionsView | None = None
@@ -225,6 +227,9 @@ def _take_out(
     for one in storing:
         if not one.is_released:
             return Rest(one.actor)
+    for one in group:
+        if one.is_awaited:
+            return Wait(f"proxies may still use {one.actor.gateway}", is_bounded=True)
     return Stop([one.actor for one in group])
 
 

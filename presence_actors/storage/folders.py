@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-__all__ = ["make_folder", "replace_durably"]
+__all__ = ["make_folder", "replace_durably", "sync_folder"]
 
 _OWNER_ONLY: Final = 0o700
 
@@ -15,17 +15,18 @@ def make_folder(folder: Path) -> None:
     missing = [one for one in (folder, *folder.parents) if not one.exists()]
     folder.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
     for one in missing:
-        _sync_folder(one.parent)
+        sync_folder(one.parent)
 
 
 def replace_durably(written: Path, path: Path) -> None:
     """Rename a closed file, and wait until the disk has both its content and its new name."""
     _sync(written)
     written.replace(path)
-    _sync_folder(path.parent)
+    sync_folder(path.parent)
 
 
-def _sync_folder(folder: Path) -> None:
+def sync_folder(folder: Path) -> None:
+    """Wait until the disk has the names in a folder."""
     try:
         _sync(folder)
     except OSError as error:

@@ -161,16 +161,22 @@ def decode_roll(encoded: bytes) -> StoredRoll:
         raise FileDamaged("its roll is invalid") from error
 
 
+def _has_roll(database: sqlite3.Connection) -> bool:
+    return bool(database.execute("SELECT 1 FROM sqlite_master WHERE name = 'roll'").fetchall())
+
+
 def write_roll(database: sqlite3.Connection, roll: StoredRoll) -> None:
     """Replace the roll within the caller's transaction."""
     encoded = encode_roll(roll)
-    database.execute("CREATE TABLE IF NOT EXISTS roll (id INTEGER PRIMARY KEY, json BLOB, crc INT)")
+    # Not `IF NOT EXISTS`: a file's lineage hides the change from SQLite's prepared statements.
+    if not _has_roll(database):
+        database.execute("CREATE TABLE roll (id INTEGER PRIMARY KEY, json BLOB, crc INTEGER)")
     database.execute("REPLACE INTO roll VALUES (1, ?, ?)", (encoded, crc32(encoded)))
 
 
 def read_roll(database: sqlite3.Connection) -> StoredRoll | None:
     """Return a file's roll, if it has one, or raise `FileDamaged`."""
-    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'roll'").fetchall():
+    if not _has_roll(database):
         return None
     match database.execute("SELECT json, crc FROM roll").fetchall():
         case [(bytes(encoded), checksum)] if crc32(encoded) == checksum:

@@ -13,19 +13,24 @@ from presence_actors.core.messages import (
     BeatAck,
     Broadcasts,
     Changed,
+    Claim,
+    Custody,
     Detour,
+    FoundFile,
     GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
     Handover,
     HandoverAck,
+    Keeper,
     Loan,
     Operations,
     PeerMessage,
     Position,
     Reach,
     Refusal,
+    RollCall,
     Roster,
     Said,
     Segment,
@@ -62,6 +67,11 @@ UNSTAMPED: Final = ALICE._replace(stamp=Stamp(0), origin=Origin(""))
 HASHER: Final = KeyHasher(b"of the golden frames")
 
 #: One frame for each kind of message, and one with several.
+KEEPERS = (Keeper("a/w0/01"), Keeper("a/w1/02"))
+CUSTODY = Custody(
+    KEEPERS[0], 9_000, 3, 16, {SHARD: Claim((KEEPERS,), 3_000)}, (KEEPERS[:1], KEEPERS[1:])
+)
+
 PEER: Final[dict[str, list[PeerMessage]]] = {
     "empty": [],
     "gossip-delta": [
@@ -258,6 +268,10 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     "segment-ack": [Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6)],
     "handover": [Handover(SHARD, 3, [ALICE]), Handover()],
     "handover-ack": [HandoverAck(WORKER, 3, is_saved=True), HandoverAck()],
+    "roll-call": [RollCall(CUSTODY), RollCall(CUSTODY, 9, Keeper("a/w1/02"), 7)],
+    "handover-end": [
+        Handover(found=[FoundFile({CUSTODY.keeper: 3}, [(16, SHARD)], True)], roll=[CUSTODY])
+    ],
     "broadcasts": [
         Broadcasts(
             shard=SHARD,

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from presence_actors.actors import backup as backup_module
+from presence_actors.actors.backups import copying as backup_module
 from presence_actors.config import FOREVER_MS
 from presence_actors.core.commands import WhenGone
 from presence_actors.core.effects import NotifyGone

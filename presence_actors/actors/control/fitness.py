@@ -16,7 +16,7 @@ from presence_actors.core.instants import Instant
 __all__ = ["Fitness"]
 
 #: A failed check is repeated after the first span, and each further one after twice as long.
-_AGAIN_MS: Final = (15_000, 300_000)
+_AGAIN_MS: Final = (15_000, 60_000)
 #: A node waits this long for the check of the machine that has its file, and then starts elsewhere.
 _AWAITED_MS: Final = 10_000
 
@@ -44,7 +44,7 @@ class Fitness:
         self, machines: Mapping[str, Machine], used: Collection[str], now: Instant
     ) -> dict[str, Machine]:
         """Return Ray's list with the results. A node that has started, in `used`, is proof too."""
-        self._fit.update(used)
+        self._fit.update(one for one in used if one not in self._failures)
         return {address: self._judged(one, now) for address, one in machines.items()}
 
     def take_due(self, machines: Mapping[str, Machine], now: Instant) -> list[str]:
@@ -63,6 +63,7 @@ class Fitness:
         self._asked.pop(ray_node, None)
         last = self._failures.pop(ray_node, None)
         if hindrance:
+            self._fit.discard(ray_node)
             wait_ms = _AGAIN_MS[0] if last is None else min(2 * last.wait_ms, _AGAIN_MS[1])
             self._failures[ray_node] = _Failure(hindrance, now, wait_ms)
         else:

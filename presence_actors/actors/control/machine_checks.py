@@ -75,6 +75,11 @@ class MachineWatch:
             self._checks[node] = self._threads.submit(hindrance_on, self._settings, node)
         return judged
 
+    def avoid(self, address: str, ray_node: str, reason: str, now: Instant) -> None:
+        """Give a machine no node until it has passed a check again."""
+        _log.warning("MachineAvoided machine=%s reason=%r", address, reason)
+        self._fitness.note(ray_node, reason, now)
+
 
 def for_this_release(settings: Settings) -> Settings:
     """Return the settings with the runtime environment for a Ray that we have not started.
@@ -85,6 +90,7 @@ def for_this_release(settings: Settings) -> Settings:
         PresenceError: The job runs other code than it names, or Ray would delete the records.
     """
     environment = context.job_environment() if this_release().is_shipped else {}
+    environment.get("env_vars", {}).pop(actor_factory.ATTEMPT, None)
     require_wheel_installed(environment)
     if settings.data_folder is not None and is_temporary(settings.data_folder):
         raise ConfigError(
@@ -174,13 +180,13 @@ def hindrance_here(encoded: bytes, *, is_vacant: bool) -> str:
         return f"{this_release().folder} has other code than release {settings.release}"
     if not is_vacant:
         return ""
+    # A folder that exists may have records, which a node can read even if it cannot save.
+    folder = Path(settings.data_folder or "/")
+    nearest = next(filter(os.path.exists, (folder, *folder.parents)))
     try:
         require_usable_machine(settings.config)
     except PresenceError as error:
         return str(error)
-    # A folder that exists may have records, which a node can read even if it cannot save.
-    folder = Path(settings.data_folder or "/")
-    nearest = next(filter(os.path.exists, (folder, *folder.parents)))
     is_usable = nearest == folder or os.access(nearest, os.W_OK | os.X_OK)
     return "" if is_usable else f"the data folder cannot be made in {nearest}"
 

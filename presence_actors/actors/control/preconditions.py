@@ -14,6 +14,7 @@ from presence_actors.actors.local.state_folder import (
     find_secret,
     zones_of,
 )
+from presence_actors.actors.release import IN_A_JOB, is_temporary
 from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import ZoneId
@@ -22,6 +23,7 @@ from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.certificates import load_credentials
 from presence_actors.runtime.tcp import is_loopback
+from presence_actors.storage.backup_home import open_place
 from presence_actors.storage.other_zones import FolderUse, use_of
 from presence_actors.storage.record_file import require_readable
 from presence_actors.storage.worker_disk import files_of_zone
@@ -130,6 +132,10 @@ def require_valid_services(settings: Settings) -> None:
     require_valid_edge(settings)
     require_valid_webhook(config, [key.value for key in settings.webhook_keys])
     _require_guarded_metrics(settings)
+    if is_temporary(config.backups):
+        raise ConfigError("backups", config.backups, f"must not be {IN_A_JOB}")
+    if config.backups:
+        open_place(config.backups)
     if os.path.isfile(config.logs):  # noqa: PTH113  # as for the data folder
         raise ConfigError("logs", config.logs, "must be a folder")
 
@@ -275,9 +281,9 @@ def require_own_records(
 
 
 def unread_records_warnings(config: ClusterConfig, folder: StateFolder) -> Iterator[str]:
-    """Name the records on this machine that a zone will not read, if that does not stop its start.
+    """Name another zone's records on this machine, if they do not stop the start.
 
-    A new folder may be meant, as for a second zone. So one left behind only gets a warning.
+    A new zone may be meant to have its own. The roll guards the zone's own records.
     """
     data = folder.data_folder(config)
     if data is None or config.share_data or config.join:

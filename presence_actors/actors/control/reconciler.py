@@ -58,6 +58,8 @@ START_ERROR_MS: Final = 5_000
 STALL_MS: Final = 90_000
 #: The time over which a gateway drains before it moves to another machine.
 _MOVE_SPREAD_MS: Final = 2_000
+#: The time that a proxy has to find a machine unready: two checks, at the shortest period of AWS.
+_NOTICED_MS: Final = 10_000
 
 
 class Removal(NamedTuple):
@@ -87,6 +89,9 @@ class Reconciler:
         self._move: Move | None = None
         #: Ray's latest list of machines.
         self._live: Mapping[str, Machine] = {}
+        self._drained: set[str] = set()
+        #: {actor whose gateway drains: since when}.
+        self._draining: dict[str, Instant] = {}
         #: {seat: the machine that its next actor starts on}.
         self._machines: dict[NodeName, str] = {}
         #: {text of a step since the last one that acted: when it first appeared}.
@@ -120,6 +125,10 @@ class Reconciler:
             at: one.hindrance for at, one in machines.items() if one.hindrance
         }
         usable = [address for address, one in machines.items() if one.is_usable]
+        self._drained |= {at for at, one in machines.items() if one.ends_at is not None}
+        self._drained -= {*usable}
+        # Shards that moved now would hold up the nodes that have yet to leave.
+        self._supervision.drained = () if self._ending() else self._drained
         if self._move is not None and self._move.machine not in usable:
             self._move = None
         if may_move and not self.is_changing and self._supervision.is_settled():
@@ -252,6 +261,9 @@ class Reconciler:
         # An actor that an earlier supervisor has created may fail before it can report anything.
         is_suspect = is_broken and not described and name in supervision.adopted
         layout, progress, worker = self._layout, supervision.progress(), actor.worker
+        is_draining = view is not None and view.draining == DRAIN_REASON
+        if not is_draining:
+            self._draining.pop(name, None)
         return Running(
             actor,
             is_outdated=is_stale or is_misplaced or is_suspect,
@@ -260,7 +272,8 @@ class Reconciler:
             ailment=ailment,
             is_broken=is_broken,
             accepts=view is not None and view.draining is None and view.ready,
-            is_draining=view is not None and view.draining == DRAIN_REASON,
+            is_draining=is_draining,
+            is_awaited=is_draining and self._keeps_port(name, inspections, now),
             clients=0 if view is None else max(view.connections, view.sessions - view.kept),
             http_sessions=inspection.http_sessions if inspection else None,
             has_shards=worker is not None and not is_free_to_stop(worker, layout, progress),
@@ -268,6 +281,17 @@ class Reconciler:
             is_released=worker is not None
             and is_free_to_restart(worker, layout, progress, shards=self._settings.config.shards),
         )
+
+    def _keeps_port(self, actor: str, gateways: dict[NodeName, Inspection], now: Instant) -> bool:
+        """Return whether a draining gateway is its machine's last, and proxies may not know yet."""
+        since = self._draining.setdefault(actor, now)
+        if not self._settings.config.pool_port or now >= since + _NOTICED_MS:
+            return False
+        hosts = {
+            one.description.host for one in gateways.values() if one.description.actor == actor
+        }
+        views = (one.view for one in gateways.values() if one.description.host in hosts)
+        return not any(isinstance(one, GatewayView) and one.draining is None for one in views)
 
     def _failure(
         self, actor: Actor, described: list[Description], view: GatewayView | None, now: Instant

@@ -58,9 +58,13 @@ class Homes:
         self.settled: set[NodeName] = set()
 
     def renew(
-        self, homes: Mapping[NodeName, str], actual: Mapping[NodeName, str], instant: Instant
+        self,
+        homes: Mapping[NodeName, str],
+        actual: Mapping[NodeName, str],
+        instant: Instant,
+        drained: Collection[str] = (),
     ) -> dict[NodeName, str]:
-        """Return each running worker's home: its actual machine after `AWAY_MS_MAX` there."""
+        """Return each running worker's home: its actual machine after a drain or `AWAY_MS_MAX`."""
         self._away_since = {
             name: self._away_since.get(name, instant)
             for name, machine in actual.items()
@@ -69,7 +73,7 @@ class Homes:
         visiting = {
             name: homes[name]
             for name, since in self._away_since.items()
-            if instant < since + self._away_ms
+            if instant < since + self._away_ms and homes[name] not in drained
         }
         self.settled = self._away_since.keys() - visiting
         return {**actual, **visiting}

@@ -1,6 +1,7 @@
 """Decides when a supervisor orders its own successor, as a command would. Does no I/O.
 
-It does so to leave a machine that Ray drains, and to give a pool another size. A pool grows as soon
+It does so to leave a machine that Ray drains, to take back a release that does not start, and to
+give a pool another size. A pool grows as soon
 as a machine has passed its check. It shrinks only by machines that are no longer expected back, so
 that a reboot moves no shard. Their nodes have long moved to the others by then, and a zone in doubt
 keeps its size. So a change of size never decides which side of a cut has the majority.
@@ -64,6 +65,19 @@ class Succession:
             is_handover=not (is_resized or is_changing),
         )
         return replace(settings, config=config, order=order)
+
+    def fallback(self) -> Settings | None:
+        """Return the settings to go back to, if a node of a new release has failed to start.
+
+        If the last node fails, the release has worked on all others, and the change only halts.
+        """
+        settings, change = self._settings, self._supervision.change
+        fallback = settings.fallback
+        is_failed = change is not None and change.is_halted and change.starting
+        if not (fallback and is_failed and self._supervision.runs(fallback)):
+            return None
+        order = replace(settings.order, restarts=fallback.order.restarts, is_handover=False)
+        return replace(fallback, order=replace(order, number=order.number + 1))
 
     def is_even(self, machines: Mapping[str, Machine]) -> bool:
         """Return whether a pool is calm, and all its machines have the same number of nodes."""

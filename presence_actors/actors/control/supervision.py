@@ -6,17 +6,20 @@ the last directory that it published. It so knows of the machines that it cannot
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import cycle
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from presence_actors.actors.control.spreading import Homes
 from presence_actors.actors.directory import (
+    BackupState,
     Change,
     Description,
     Directory,
     Fault,
     GatewayEntry,
+    Machine,
     Role,
     Seat,
     WorkerEntry,
@@ -26,6 +29,7 @@ from presence_actors.actors.directory import (
     seats_of,
     url_for_clients,
 )
+from presence_actors.actors.settings import Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName, name_of, started_wall
 from presence_actors.core.instants import Instant, WallMs
@@ -73,12 +77,13 @@ class Supervision:
     Args:
         config: The wanted configuration.
         started: When this incarnation of the supervisor started.
+        is_sealed: As in `BackupState`, until a directory says otherwise.
     """
 
-    def __init__(self, config: ClusterConfig, *, started: Instant) -> None:
+    def __init__(self, config: ClusterConfig, *, started: Instant, is_sealed: bool = False) -> None:
         self._config = config
         self._started = started
-        self._directory = Directory()
+        self._directory = Directory(backups=BackupState(is_sealed=is_sealed))
         #: {name: latest description}. Kept while an actor is unresponsive, since it will restart.
         self._described: dict[NodeName, Description] = {}
         #: {actor that exists or is to be created: its seats}.
@@ -99,6 +104,8 @@ class Supervision:
         self._change: Change | None = None
         #: {machine on which no node can start: why}, for the next directory.
         self.avoided: dict[str, str] = {}
+        #: The machines that Ray has drained. Unlike lost ones, they are not expected back.
+        self.drained: Collection[str] = ()
 
     @property
     def directory(self) -> Directory:
@@ -181,6 +188,10 @@ class Supervision:
             for one in self.describe()
             if one.progress is not None and one.actor not in self._silent_since
         }
+
+    def machines(self) -> set[str]:
+        """Return the addresses at which actors are known to run, or to have left a file."""
+        return {*self._directory.files.running.values(), *(one.host for one in self.describe())}
 
     def ray_nodes(self) -> list[str]:
         """Return the Ray nodes on which actors are known to have started."""
@@ -284,6 +295,17 @@ class Supervision:
             self._directory, version=self._directory.version + 1, retired=tuple(sorted(zones))
         )
 
+    def note_backups(self, state: BackupState) -> None:
+        """Replace the state of the backups."""
+        self._directory = msgspec.structs.replace(
+            self._directory, version=self._directory.version + 1, backups=state
+        )
+
+    def runs(self, settings: Settings | None) -> bool:
+        """Return whether an actor has last reported that it runs with these settings."""
+        generations = {one.generation for one in self.describe() if not one.trouble}
+        return settings is not None and settings.generation in generations
+
     def note_ended(self, nodes: Collection[NodeId]) -> None:
         """Record that these gateways are dead, and that these workers have left no file behind."""
         roster, files = (
@@ -323,6 +345,22 @@ class Supervision:
         is_home = layout is not None and layout.hosts.get(name) == machine
         is_copy = is_home and name not in self._homes.settled
         return None if is_copy and worker in self._copied else Fetch(heir, is_copy)
+
+    def plan_collection(self, machines: Mapping[str, Machine]) -> dict[str, Description]:
+        """Return the machines whose files closed shards may wait for, each with a worker for them.
+
+        No node moves while a shard is closed, so a machine that returns may get none.
+        """
+        workers = [one for one in self._of_role("worker") if one.actor not in self._silent_since]
+        if not any(one.progress and one.progress.closed for one in workers):
+            return {}
+        used = {one.host for one in self._of_role("worker")}
+        idle = [
+            at
+            for at, one in machines.items()
+            if at not in used and one.is_checked and one.ends_at is None and not one.hindrance
+        ]
+        return dict(zip(idle, cycle([one for one in workers if one.progress]), strict=False))
 
     def note_fetched(self, worker: NodeId, fetch: Fetch) -> None:
         """Record the end of a fetch. A file that stays is moved if its worker gets another home."""
@@ -496,7 +534,7 @@ class Supervision:
         if layout is None:
             layout = Layout({name: homes.get(name, "") for name in wish.workers}, wish.replicas)
             layout = dealt(layout, shards=wish.shards, racks=self._racks)
-        hosts = self._homes.renew(layout.hosts, hosts, instant)
+        hosts = self._homes.renew(layout.hosts, hosts, instant, self.drained)
         lost = [name for name in workers_of(layout) if name not in self._kept_seats()]
         return next_layout(
             layout, wish, hosts=hosts, progress=self.progress(), lost=lost, racks=self._racks

@@ -15,6 +15,7 @@ import msgspec
 
 from presence_actors.actors.directory import (
     RECENT_MS,
+    BackupState,
     Inspection,
     PeerClock,
     Signals,
@@ -75,6 +76,7 @@ class TroubleKind(enum.StrEnum):
     PROCESS_SILENT = "process_silent"
     CLOCK_OFF = "clock_off"
     DISK = "disk"
+    BACKUPS = "backups"
     CERTIFICATE = "certificate"
     LINK_DOWN = "link_down"
     ZONE_SILENT = "zone_silent"
@@ -106,6 +108,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
         *rules.lost_machines(),
         *rules.clocks(),
         *rules.disks(),
+        *rules.backups(),
         *rules.certificates(),
         *rules.links(),
         *rules.zones(),
@@ -219,7 +222,7 @@ class _Rules:
         service = f"Ray's control service at {first.ray_address}"
         machines = {self._machine_of(name) for name in self._without_ray}
         if self._is_headless:
-            remedy = "start Ray on the head again (deploy/ray-node head)"
+            remedy = "start Ray on the head again"
             if first.ray_address.startswith("127."):
                 remedy = f"run {self._command('down')} and then {self._command('up')}"
             text = (
@@ -271,9 +274,8 @@ class _Rules:
     def _about(self, machine: str) -> str:
         if self._is_headless:
             return "start Ray on the head first, since nothing is restarted or removed without it"
-        return (
-            "start Ray on it again (deploy/ray-node), or if it is off for good, run: "
-            + self._command(f"remove-machine {machine}")
+        return "start Ray on it again, or if it is off for good, run: " + self._command(
+            f"remove-machine {machine}"
         )
 
     def _process_silent(self, process: str, names: list[NodeName]) -> Trouble:
@@ -336,6 +338,17 @@ class _Rules:
                     "memory, and saves all that it missed once you free or mend the disk on "
                     f"{self._machine_of(name)}",
                 )
+
+    def backups(self) -> Iterator[Trouble]:
+        if (state := self._survey.directory.backups).trouble:
+            effect = "no write is confirmed" if state.is_sealed else "no backup is written"
+            newest = f"the newest is of {utc_text(state.newest)}; " if state.newest else ""
+            yield Trouble(
+                TroubleKind.BACKUPS,
+                self._survey.zone,
+                f"{state.trouble}: clients are served, but {effect}; {newest}check --backups, its "
+                "keys and the network",
+            )
 
     def certificates(self) -> Iterator[Trouble]:
         for name, inspection in self._answers.items():
@@ -449,12 +462,18 @@ class _Rules:
                 cause = f"{start_error}; it keeps trying"
             elif isinstance(view, WorkerView) and any(one.awaits_records for one in view.replicas):
                 count = sum(one.awaits_records for one in view.replicas)
-                files = _unread_files(self._answers.values())
+                files, backups = (
+                    _unread_files(self._answers.values()),
+                    self._survey.directory.backups,
+                )
+                restore = f"add the backup with {self._command('restore')}, and "
                 cause = (
                     f"{count} shards lack their records, and hide their users"
-                    f"{files and f', because {files}'}; bring back a "
-                    f"{'copy of the' if files else 'machine with their'} file, or to serve "
-                    f"without intents and blocks, run: {self._command('open-shards')}"
+                    f"{files and f', because {files}'}{_about_backups(backups)}; bring back a "
+                    f"{'copy of the' if files else 'machine with their'} file, or "
+                    f"{restore * bool(backups.newest)}to serve without "
+                    f"{'the rest' if backups.newest else 'intents and blocks'}, run: "
+                    f"{self._command('open-shards')}"
                 )
             elif isinstance(view, WorkerView) and not view.ready:
                 ready = sum(replica.ready for replica in view.replicas)
@@ -536,7 +555,7 @@ class _Rules:
                 machine,
                 f"{listed(workers)} share machine {machine}, which has all replicas of "
                 f"{len(shards)} of {len(holders)} shards; a worker moves by itself once Ray runs "
-                f"on {lost} (deploy/ray-node)",
+                f"on {lost}",
             )
 
     def webhooks(self) -> Iterator[Trouble]:
@@ -688,18 +707,40 @@ def unposted_triggers(inspections: Iterable[Inspection | None]) -> str | None:
     return describe_unposted(sum(counts.values())) if counts else None
 
 
-def unread_records(inspections: Iterable[Inspection | None], config: ClusterConfig) -> str | None:
-    """Describe the shards that lack an unread file; None if there are none, or one syncs."""
+def unread_records(
+    inspections: Iterable[Inspection | None],
+    config: ClusterConfig,
+    backups: BackupState | None = None,
+) -> str | None:
+    """Describe the closed shards; None if there are none, or a peer or backup may fill one."""
     workers = [(one, one.view) for one in inspections if one and isinstance(one.view, WorkerView)]
     unready = [replica for _, view in workers for replica in view.replicas if not replica.ready]
-    files = _unread_files(one for one, _ in workers)
-    if not (files and unready and all(replica.awaits_records for replica in unready)):
+    if not unready or not all(replica.awaits_records for replica in unready):
         return None
+    if backups is not None and backups.is_sealed and not backups.trouble:
+        return None
+    count = f"{len({one.shard for one in unready})} of {config.shards} shards"
+    if files := _unread_files(one for one, _ in workers):
+        cause = f"{files}, and no other file has the records of {count}"
+    else:
+        folders = sorted({one.disk.path.rpartition("/")[0] for one, _ in workers if one.disk})
+        cause = (
+            f"{count} may have records that are not in {listed(folders or ['the data folder'])}: "
+            "a machine is missing, or its folder is empty, older or not the one of the last run"
+        )
     return (
-        f"{files}, and no other file has the records of {len({one.shard for one in unready})} of "
-        f"{config.shards} shards; without them invisible users would show, blocks would be gone "
-        "and revoked tokens would work"
+        f"{cause}; without them invisible users would show, blocks would be gone and revoked "
+        f"tokens would work{_about_backups(backups or BackupState())}"
     )
+
+
+def _about_backups(backups: BackupState) -> str:
+    """Return a clause on the backup that could fill closed shards."""
+    if backups.trouble:
+        return f"; the backups are out of reach: {backups.trouble}"
+    if backups.newest is None:
+        return ""
+    return f"; the newest backup is of {utc_text(backups.newest)}, and lacks what came after that"
 
 
 def _unread_files(inspections: Iterable[Inspection]) -> str:

@@ -425,10 +425,17 @@ def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = (
         folders={purpose: _space(path) for purpose, path in folders.items()},
         key_files=modes_of(key_files),
         has_temporary_data="data" in folders and is_in_temp_folder(Path(folders["data"])),
+        data_file_system=_file_system_of(Path(folders["data"])) if "data" in folders else "",
         niceness=os.getpriority(os.PRIO_PROCESS, 0),
         oom_score_adj=oom_score_adj(),
         has_memory_monitor=os.environ.get("RAY_memory_monitor_refresh_ms") != "0",  # noqa: SIM112
     )
+
+
+def _file_system_of(folder: Path) -> str:
+    kinds = {Path(one.mountpoint): one.fstype for one in psutil.disk_partitions(all=True)}
+    real = folder.resolve()
+    return next((kinds[one] for one in (real, *real.parents) if one in kinds), "")
 
 
 def is_in_temp_folder(folder: Path, roots: Iterable[str] = _TEMPORARY) -> bool:

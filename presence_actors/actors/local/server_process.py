@@ -36,8 +36,8 @@ class ServerProcess(msgspec.Struct, frozen=True):
             return isinstance(error, BlockingIOError)
         return False
 
-    def stop(self) -> None:
-        """Have the server save its records and exit, and wait for that.
+    def stop(self, *, backup_s: float = 0.0) -> None:
+        """Have the server save its records and exit, and wait for that and for its last backup.
 
         Raises:
             Unavailable: It keeps running.
@@ -47,7 +47,7 @@ class ServerProcess(msgspec.Struct, frozen=True):
             # In another container, the id means another process.
             if self.is_running() and self.lock_file in (one.path for one in process.open_files()):
                 process.terminate()
-        deadline = time.monotonic() + _STOP_SECONDS
+        deadline = time.monotonic() + _STOP_SECONDS + backup_s
         while self.is_running():
             if time.monotonic() > deadline:
                 raise Unavailable(

@@ -29,6 +29,7 @@ STATE_FILE: Final = "state.json"
 LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _GATEWAYS_FILE: Final = "gateways"
 _END_FILE: Final = "last_end"
+_ROLL_FILE: Final = "roll"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. Earlier ones only lack fields, which get their defaults.
 VERSION: Final = 4
@@ -220,6 +221,20 @@ class StateFolder:
                 return WallMs(0)
             return read_end(self.path / _END_FILE)
 
+    def note_roll(self, encoded: bytes | None) -> None:
+        """Remember which records the zone's next start should find; with None, that it has none."""
+        with contextlib.suppress(OSError):  # The earlier roll still shows that the zone has run.
+            if encoded is None:
+                (self.path / _ROLL_FILE).unlink(missing_ok=True)
+            else:
+                write_secret(self.path / _ROLL_FILE, encoded)
+
+    def read_roll(self) -> bytes | None:
+        """Return what `note_roll` has recorded."""
+        with self._translated_errors(), contextlib.suppress(FileNotFoundError):
+            return (self.path / _ROLL_FILE).read_bytes()
+        return None
+
     def data_folder(self, config: ClusterConfig) -> Path | None:
         """Return the absolute path of the folder for users' records, or None if there is none."""
         if config.data == NO_DATA:
@@ -238,8 +253,8 @@ class StateFolder:
         return None
 
     def forget(self) -> None:
-        """Remove all files except users' records, the log and the stop time, then empty folders."""
-        kept = (_END_FILE, _LOG_FOLDER_FILE)
+        """Remove all files except the log and what the next start needs, then empty folders."""
+        kept = (_END_FILE, _LOG_FOLDER_FILE, _ROLL_FILE)
         for path in list(self.path.glob("*")):
             if path.name not in kept and ".sqlite" not in path.name and not path.is_dir():
                 path.unlink(missing_ok=True)

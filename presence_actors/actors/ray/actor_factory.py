@@ -1,23 +1,32 @@
 """Creates Ray actors and tasks, with names, lifetimes, resources and placement.
 
-No other module calls `ray.remote`.
+No other module calls `ray.remote`, except `guardian`, which cannot import this one.
 """
 
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Mapping
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from pathlib import Path
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 import ray
 from ray.exceptions import GetTimeoutError, RayError
-from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
+from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from presence_actors.actors.directory import SUPERVISOR, Machine, actors_of
+from presence_actors.actors.ray import context, guardian
 from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Settings, namespace_of
 from presence_actors.config import ClusterConfig
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -30,8 +39,14 @@ _TASK_SECONDS: Final = 120.0
 _RAY_SECONDS: Final = 30.0
 #: The label with which `deploy/ray-node` identifies a machine's Ray across restarts.
 _MACHINE_LABEL: Final = "presence-machine"
+#: The label that Ray's autoscaler and KubeRay give the machines which they start.
+_GROUP_LABEL: Final = "ray.io/node-group"
 #: The labels that tell nodes apart. The last two also match a node after its restart.
-_NODE_LABELS: Final = ("ray.io/node-id", "ray.io/node-group", _MACHINE_LABEL)
+_NODE_LABELS: Final = ("ray.io/node-id", _GROUP_LABEL, _MACHINE_LABEL)
+#: Ray remembers for ten minutes that an environment has failed to install. So ours differ in this
+#: variable, which changes every so many seconds, and does not change what is installed.
+ATTEMPT: Final = "PRESENCE_ATTEMPT"
+_ATTEMPT_SECONDS: Final = 15
 #: Ray's `EXPECTED_TERMINATION`: the machine has signed off itself. A preemption is no evidence,
 #: because Ray also infers one for a machine that falls silent while it drains.
 _SHUT_DOWN: Final = 1
@@ -63,9 +78,12 @@ def create_actor(
     return _create(kind, options, seats, settings, first=first, home=home)
 
 
-def store(key: str, zone: str, value: bytes) -> None:
-    """Keep a value in Ray's control service, where it lasts as long as the actors' names do."""
-    _internal_kv_put(key, value, namespace=namespace_of(zone))
+def store(key: str, zone: str, value: bytes | None) -> None:
+    """Keep a value in Ray's control service for as long as the actors' names. None removes it."""
+    if value is None:
+        _internal_kv_del(key, namespace=namespace_of(zone))
+    else:
+        _internal_kv_put(key, value, namespace=namespace_of(zone))
 
 
 def stored(key: str, zone: str) -> bytes | None:
@@ -90,6 +108,32 @@ def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
     return _create(named, options | {"get_if_exists": False}, settings)
 
 
+def create_supervisor_of(settings: Settings) -> None:
+    """Create a supervisor of another release than this process's, with that release's class."""
+    start, here = guardian.start_supervisor, context.ray_node_id()
+    # A copy, which Ray sends with its code. The other release may lack the module.
+    portable = FunctionType(start.__code__, {"__name__": "__main__"})
+    run_on(here, portable, msgspec.msgpack.encode(settings), settings=settings)
+
+
+def ensure_guardian(zone: str) -> None:
+    """Create a zone's guardian, unless it has one. Without it, the zone runs all the same."""
+    if guardian.NAME not in actor_names(zone):
+        arguments = [sys.executable, "-P", "-", context.control_address(), namespace_of(zone)]
+        plain = {key: value for key, value in os.environ.items() if not key.startswith("RAY_JOB")}
+        source = Path(guardian.__file__).read_bytes()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run(  # noqa: S603  # our own file
+                arguments,
+                input=source,
+                env=plain,
+                cwd="/",
+                timeout=_TASK_SECONDS,
+                check=False,
+                capture_output=True,
+            )
+
+
 def supervisor_name(number: int) -> str:
     """Return the name of the supervisor for an order. The start of a cluster is order 0."""
     return f"{SUPERVISOR}-{number}" if number else SUPERVISOR
@@ -105,8 +149,8 @@ def supervisors_among(names: Iterable[str]) -> list[str]:
     return sorted(found, key=lambda name: (len(name), name))
 
 
-def machines(config: ClusterConfig) -> dict[str, Machine]:
-    """Return the machines of `machine_addresses`, and which of them a zone is to use.
+def machines(config: ClusterConfig, used: Collection[str] = ()) -> dict[str, Machine]:
+    """Return the machines of `machine_addresses`, and which a zone on the `used` ones is to use.
 
     GPUs are dear, and an actor would keep Ray from giving up an idle machine.
     """
@@ -115,16 +159,38 @@ def machines(config: ClusterConfig) -> dict[str, Machine]:
         one for one in _usable_nodes(config.machine_label).values() if one["NodeID"] not in draining
     ]
     plain = [one for one in staying if config.machine_label or not one["Resources"].get("GPU")]
-    wanted = {one["NodeID"] for one in plain or staying}
+    suitable = {one["NodeManagerAddress"]: one["Labels"] for one in plain or staying}
+    scaled = [address for address, labels in suitable.items() if labels.get(_GROUP_LABEL)]
+    wanted = _affordable(config, [*suitable], scaled, used)
     return {
-        address: Machine(node, node in wanted, draining.get(node))
+        address: Machine(node, address in wanted, draining.get(node))
         for address, node in machine_addresses().items()
     }
 
 
-def wanted_machines(config: ClusterConfig) -> dict[str, str]:
+def _affordable(
+    config: ClusterConfig, machines: Sequence[str], scaled: Collection[str], used: Collection[str]
+) -> list[str]:
+    """Return the machines that a zone may take, if an autoscaler has started those in `scaled`.
+
+    That never finds a machine with a node idle, and may have started it for a neighbour. So a pool
+    takes one only to keep its size, unless its label says which machines are its own.
+
+    >>> _affordable(ClusterConfig(nodes_per_machine=1), "abcdef", scaled="bcdef", used="f")
+    ['a', 'f', 'b']
+    """
+    if config.machine_label or not config.nodes_per_machine:
+        return [*machines]
+    ours = [one for one in machines if one not in scaled or one in used]
+    size = max(MACHINES_MIN, config.nodes // config.nodes_per_machine)
+    return [*ours, *(one for one in machines if one not in ours)][: max(size, len(ours))]
+
+
+def wanted_machines(config: ClusterConfig, used: Collection[str] = ()) -> dict[str, str]:
     """Return the part of `machine_addresses` that a zone is to use."""
-    return {address: one.ray_node for address, one in machines(config).items() if one.is_wanted}
+    return {
+        address: one.ray_node for address, one in machines(config, used).items() if one.is_wanted
+    }
 
 
 def machine_addresses(label: str = "") -> dict[str, str]:
@@ -133,6 +199,11 @@ def machine_addresses(label: str = "") -> dict[str, str]:
     The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
     """
     return {address: node["NodeID"] for address, node in _usable_nodes(label).items()}
+
+
+def all_machines() -> list[str]:
+    """Return the ids of Ray's live nodes, also of those without CPUs, such as a head."""
+    return [one["NodeID"] for one in _nodes() if one["Alive"]]
 
 
 def answering_machines(label: str) -> list[str]:
@@ -284,6 +355,9 @@ def _environment(settings: Settings) -> dict[str, Any]:
     """Return the options for the release's environment. Ray's own has processes in stock."""
     environment = json.loads(settings.environment or "{}")
     environment |= settings.release.for_ray() if settings.has_own_environment else {}
+    if settings.release.is_shipped and environment:
+        environment["env_vars"][ATTEMPT] = str(time.time() // _ATTEMPT_SECONDS)
+        environment = _without_own_python().get("runtime_env", {}) | environment
     return {"runtime_env": environment} if environment else {}
 
 

@@ -192,12 +192,12 @@ class HostedWorker(HostedSeat):
         testimony = self._machine.testimony(SystemClock().now())
         return LeaseAnswer(self.process.ray_node, testimony=testimony)
 
-    def open_shards(self) -> list[ShardId]:
+    def open_shards(self, shards: list[ShardId] | None = None) -> list[ShardId]:
         """Let the shards that wait for their records serve without them, and return those."""
         waiting = [
             one.shard for one in self._machine.inspect(digests=False).replicas if one.awaits_records
         ]
-        self._host.post(OpenRequested())
+        self._host.post(OpenRequested(shards))
         return waiting
 
     def roll(self) -> bytes:

@@ -232,6 +232,13 @@ def _certificates(survey: Survey) -> Iterator[Check]:
         yield Check("files", Level.OK, f"the certificates are valid until {utc_text(min(ends))}")
 
 
+_FILE_SYSTEMS: Final = {
+    "overlay": "in a container's own layer, which ends with it",
+    "tmpfs": "in memory",
+    **dict.fromkeys(("nfs", "cifs", "smb3"), "on the network, where SQLite's locks are unreliable"),
+}
+
+
 def _machine(host: str, environment: Environment) -> Iterator[Check]:
     for purpose, folder in environment.folders.items():
         yield _folder(f"the {purpose} folder {folder.path} on {host}", folder)
@@ -240,6 +247,10 @@ def _machine(host: str, environment: Environment) -> Iterator[Check]:
             f"the data folder {environment.folders['data'].path} on {host} is in a temporary "
             "folder, where Ray or the system may delete the records; choose another with --data"
         )
+        yield Check("files", Level.WARNING, text)
+    elif danger := _FILE_SYSTEMS.get(environment.data_file_system.removesuffix("4")):
+        path = environment.folders["data"].path
+        text = f"the data folder {path} on {host} is {danger}; give --data a local disk"
         yield Check("files", Level.WARNING, text)
     for path, mode in environment.key_files.items():
         if is_temporary(path):  # Ray has unpacked it, and not the operator.

@@ -132,6 +132,10 @@ def _key_source(name: str, text: str, folder: Path) -> str:
     return text if is_address(text) else _path(name, text, folder)
 
 
+def _place(name: str, text: str, folder: Path) -> str:
+    return text if "://" in text else _path(name, text, folder)
+
+
 def _data(name: str, text: str, folder: Path) -> str:
     if not text:
         raise ConfigError(name, text, "must be a folder, or none")
@@ -162,6 +166,7 @@ SCOPES: Final = Kind(list[str], _scopes)
 FILE: Final = Kind(Path, _text, locate=_path)
 FOLDER: Final = Kind(Path, _text, "DIR", locate=_path)
 KEY_SOURCE: Final = Kind(str, _text, "FILE|URL", locate=_key_source)
+PLACE: Final = Kind(str, _text, "DIR|URL", locate=_place)
 DATA: Final = Kind(str, _text, "DIR", locate=_data)
 
 
@@ -178,7 +183,7 @@ def read_secret(path: Path, option: str) -> bytes:
     try:
         with path.open("rb") as file:
             if complaint := exposure(path):
-                raise ConfigError(option, str(path), complaint)
+                raise ConfigError(option, str(path), _for_job(path) or complaint)
             content = file.read(_SECRET_BYTES_MAX + 1)
     except OSError as error:
         raise UsageError(f"--{option} {path} cannot be read ({error.strerror})") from error
@@ -187,6 +192,18 @@ def read_secret(path: Path, option: str) -> bytes:
             option, str(path), f"has more than {_SECRET_BYTES_MAX} bytes, so it is no key"
         )
     return content.strip()
+
+
+def _for_job(path: Path) -> str | None:
+    """Return the complaint about a key in a job's folder. Ray knows one by names and contents."""
+    from presence_actors.actors.release import is_temporary
+
+    if not is_temporary(str(path)):
+        return None
+    return (
+        "can be read by other users; in the folder that you submit, run: "
+        f"chmod 600 {path.name}; echo >>{path.name} (or Ray would reuse its copy)"
+    )
 
 
 def _unpublished(path: Path, option: str) -> bytes:
@@ -289,6 +306,11 @@ OPTIONS: Final = (
         DATA,
         "Folder for intents and last-seen times, on each machine; `none` for memory only. "
         "Default: in the state folder.",
+    ),
+    Option(
+        "backups",
+        PLACE,
+        "Folder or bucket, such as s3://NAME/presence, for hourly backups and one at each stop.",
     ),
     Option("share_data", SWITCH, "Start empty even if that folder has another zone's records."),
     Option(

@@ -1,18 +1,19 @@
-"""`presence scale | restart | drain | drain-zone | retire-zone`: change a cluster while it runs."""
+"""`presence deploy | scale | restart | drain | drain-zone | retire-zone`: change a cluster."""
 
 import dataclasses
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone, attach
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.options.flags import with_cluster_options
 from presence_actors.cli.options.values import GivenOptions, Value, differences
 from presence_actors.cli.output import report_unreached, say, stages, warn
 from presence_actors.cli.quantities import parse_span
 from presence_actors.cli.run.configuration import print_warnings
+from presence_actors.cli.run.lifecycle import Timeout, closed_shards, print_started
 from presence_actors.config import parse_duration
-from presence_actors.errors import UsageError
+from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
@@ -24,11 +25,49 @@ Wait = Annotated[bool, typer.Option(help="Wait until the change is complete.")]
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
+    app.command()(with_cluster_options(deploy))
     app.command()(scale)
     app.command()(with_cluster_options(restart, changes=True))
     app.command(name="drain-zone")(drain_zone)
     app.command(name="retire-zone")(retire_zone)
     app.command(name="drain")(drain_gateway)
+
+
+def deploy(given: GivenOptions, *, timeout: Timeout = "10m") -> None:
+    """Start a cluster, or roll a running one to this release and these options, or do nothing.
+
+    Takes the options of `presence up`. It can be stopped at any moment, and repeated. A release
+    whose nodes do not start is taken back, and only `restart --rolling` tries it again.
+    """
+    from presence_actors.actors.release import require_ray
+
+    require_ray()
+    from presence_actors.actors import deployment
+
+    def changed(running: "Settings") -> "Settings | None":
+        wanted = _wanted(given, running)
+        return wanted if differences(running, wanted) else None
+
+    requested, timeout_s = given.settings(), parse_span("--timeout", timeout) / 1_000
+    with given.located_errors(), stages("Deploying") as report:
+        print_warnings(given, requested)
+        cluster, before = deployment.deploy(
+            requested,
+            changed=changed,
+            state_dir=state_folder_of(given.zone).path,
+            address=given.address,
+            timeout_s=timeout_s,
+            progress=lambda stage: report(f"waiting for {stage}"),
+        )
+    # A start that was interrupted may still be under way, and a change needs all shards.
+    if before is not None and (cluster.change() is None or closed_shards(cluster)):
+        cluster.wait_ready(timeout_s=timeout_s)
+    if closed := closed_shards(cluster):
+        raise PresenceError(closed)
+    if before is None:
+        print_started(cluster, waited=True)
+    else:
+        _follow(cluster, before, wait=True)
 
 
 def scale(  # each is an option
@@ -93,14 +132,18 @@ def restart(
     over_ms = parse_span("--over", over)
     cluster = attach(given.zone, given.address)
     running = cluster.settings_to_restart()
-    if given.values.keys() & {"workers", "gateways"} and "nodes" not in given.values:
-        counts = {name: Value(getattr(running.config, name)) for name in ("workers", "gateways")}
-        given = dataclasses.replace(given, values=counts | given.values)
-    wanted = given.applied_to(running)
+    wanted = _wanted(given, running)
     with given.located_errors(), stages("Checking"):
         print_warnings(given, wanted)
         cluster.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
     _follow(cluster, running, wait=wait)
+
+
+def _wanted(given: GivenOptions, running: "Settings") -> "Settings":
+    if given.values.keys() & {"workers", "gateways"} and "nodes" not in given.values:
+        counts = {name: Value(getattr(running.config, name)) for name in ("workers", "gateways")}
+        given = dataclasses.replace(given, values=counts | given.values)
+    return given.applied_to(running)
 
 
 def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:

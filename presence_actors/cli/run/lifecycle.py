@@ -80,8 +80,8 @@ def up(
             cluster = _start(
                 requested, given, machines, wait=wait, timeout_s=timeout_s, tied=foreground
             )
-        announce = partial(_print_started, cluster, waited=wait)
-        unread = _unread(cluster) if wait else None
+        announce = partial(print_started, cluster, waited=wait)
+        unread = closed_shards(cluster) if wait else None
         if foreground:
             if unread:
                 warn(unread)
@@ -100,7 +100,8 @@ def down(
 ) -> None:
     """Stop a cluster and the Ray that was started for it, or `presence serve`.
 
-    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records.
+    Does nothing if no cluster is running. Refuses if the disks cannot take the latest records, or
+    if the backups are out of reach.
     """
     if (server := server_of(zone, address)) is not None:
         _report_down(zone, _stop_server(server, zone, force=force))
@@ -121,27 +122,41 @@ def down(
                 f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
                 f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
             )
+        if not force and (trouble := cluster.backup_trouble()):
+            raise _without_backup(zone, trouble)
         lost = cluster.stop()
-    _report_down(zone, lost)
+    _report_down(zone, lost, cluster.missing_backup)
+
+
+def _without_backup(zone: str, trouble: str) -> PresenceError:
+    return PresenceError(
+        f"cluster {zone} keeps running, as it could not write its last backup: {trouble}; mend "
+        "that, or add --force and keep its machines"
+    )
 
 
 def _stop_server(server: "ServerProcess", zone: str, *, force: bool) -> str | None:
     """Stop `presence serve`, or clean up after its crash. Describe the records that are lost."""
+    from presence_actors.actors.backups.keeper import LAST_BACKUP_SECONDS
     from presence_actors.actors.health.diagnosis import unsaved_records
     from presence_actors.actors.local.state_folder import command_for
     from presence_actors.cli.examine.survey_client import find_survey
 
-    folder, unsaved = state_folder_of(zone), None
+    folder, unsaved, trouble, has_backups = state_folder_of(zone), None, "", False
     with contextlib.suppress(PresenceError):
         if (state := folder.read()) is not None:
-            unsaved = unsaved_records(find_survey(zone, timeout_s=1).seats.values(), state.config)
+            has_backups, survey = bool(state.config.backups), find_survey(zone, timeout_s=1)
+            unsaved = unsaved_records(survey.seats.values(), state.config)
+            trouble = survey.directory.backups.trouble
+    if trouble and not force:
+        raise _without_backup(zone, trouble)
     if unsaved and not force:
         raise PresenceError(
             f"the server keeps running, as stopping would lose {unsaved}; free or mend the disk, "
             f"or run: {command_for(zone, 'down --force')}"
         )
     if server.is_running():
-        server.stop()
+        server.stop(backup_s=LAST_BACKUP_SECONDS * has_backups)
         return unsaved
     with folder.locked():
         if server_of(zone, None) == server:
@@ -179,21 +194,23 @@ def _start(
         )
 
 
-def _unread(cluster: "Cluster") -> str | None:
-    """Describe the shards that are closed because a file cannot be read, and the ways out."""
+def closed_shards(cluster: "Cluster") -> str | None:
+    """Describe the shards that lack their records, and the ways out."""
     from presence_actors.actors.local.state_folder import command_for
 
     if (unread := cluster.unread()) is None:
         return None
     command = partial(command_for, cluster.config.zone)
     return (
-        f"cluster {cluster.config.zone} runs with closed shards: {unread}; run {command('down')} "
-        f"and mend the file or put back a copy, or add a backup with {command('restore FILE')} if "
+        f"cluster {cluster.config.zone} runs with closed shards: {unread}. They open when a "
+        f"missing machine returns, or after {command('down')} with the file put back. Otherwise "
+        f"add a backup with {command('restore' if cluster.config.backups else 'restore FILE')} if "
         f"you have one, and accept the loss with: {command('open-shards')}"
     )
 
 
-def _print_started(cluster: "Cluster", *, waited: bool) -> None:
+def print_started(cluster: "Cluster", *, waited: bool) -> None:
+    """Print a new cluster's addresses, and what its operator should know."""
     from presence_actors.actors.health.racks import judge_racks
     from presence_actors.actors.local.addresses import is_wildcard
     from presence_actors.actors.local.state_folder import command_for
@@ -256,7 +273,7 @@ def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
             signal.signal(number, handler)
     if not received:
         raise PresenceError(f"cluster {cluster.config.zone} has ended: its Ray is gone")
-    _report_down(cluster.config.zone, lost)
+    _report_down(cluster.config.zone, lost, cluster.missing_backup)
     if received[0] == signal.SIGINT:
         raise KeyboardInterrupt
 
@@ -291,8 +308,12 @@ def _warn_if_retired(ours: "Cluster") -> None:
                 )
 
 
-def _report_down(zone: str, lost: str | None) -> None:
+def _report_down(zone: str, lost: str | None, missing_backup: str | None = None) -> None:
     """Say that a cluster has stopped, or raise `PresenceError` with what it has lost."""
     if lost is not None:
         raise PresenceError(f"cluster {zone} is down, and has lost {lost}")
+    if missing_backup is not None:
+        raise PresenceError(
+            f"cluster {zone} is down without a last backup, so keep its machines: {missing_backup}"
+        )
     say(f"cluster {zone} is down")

@@ -3,6 +3,7 @@
 The last two give an operator's word on what a cluster cannot know.
 """
 
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -14,7 +15,9 @@ from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.actors.backup import Service
+    from collections.abc import Callable
+
+    from presence_actors.actors.backups.copying import Service
     from presence_actors.core.stored import StoredShard
 
 
@@ -27,7 +30,10 @@ def register(app: typer.Typer) -> None:
 
 
 def backup(
-    file: Annotated[Path, typer.Argument(help="The file to write. It replaces an older backup.")],
+    file: Annotated[
+        str,
+        typer.Argument(help="A file or URL, whose older backup it replaces, or a folder for it."),
+    ] = "",
     *,
     zone: Zone = "a",
     address: Address = None,
@@ -36,17 +42,32 @@ def backup(
     """Write all records of a running service to a file: intents, last seen, blocks and more.
 
     Users who are online are saved as last seen at this moment. If a backup is killed, the next one
-    into that folder removes what it has left.
+    into that folder removes what it has left. The default is the service's own --backups.
     """
-    from presence_actors.actors.backup import require_replaceable, write_backup
+    from presence_actors.actors.backups.copying import require_replaceable, write_backup
+    from presence_actors.actors.release import IN_A_JOB, is_temporary
     from presence_actors.core.shared.rules import FORGOTTEN, TRIGGER
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
+    from presence_actors.runtime.clock import SystemClock
+    from presence_actors.storage.backup_home import BackupHome, fetched, kind_of, stored_at
 
-    file = file.expanduser()
-    require_replaceable(file)
-    cluster = _service(zone, address)
-    with stages("Backing up"):
-        kinds = write_backup(cluster, file)
+    service = cache(partial(_service, zone, address))
+    file, has_records = _place(file, service), False
+    if is_temporary(file):
+        raise UsageError(f"{file} is {IN_A_JOB}")
+    if (kind := kind_of(file)) == "directory":
+        file = BackupHome(file, zone).place_of(SystemClock().now().wall)
+    elif kind is not None:
+        with fetched(file) as path:
+            has_records = require_replaceable(path, name=file)
+    cluster = service()
+    with stages("Backing up"), stored_at(file) as path:
+        kinds = write_backup(cluster, path, unless_empty=has_records or kind == "directory")
+    if not kinds and (has_records or kind == "directory"):
+        raise UsageError(
+            "the service has no records, so its backup would only hide a better one",
+            remedy="check that it has the right --data, or give the name of a new file",
+        )
     intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
     forgotten = sum(kind.startswith(FORGOTTEN) for kind in kinds.elements())
     rules = kinds.total() - intents - last_seen - webhooks - forgotten - kinds[TRIGGER]
@@ -70,7 +91,13 @@ def backup(
 
 
 def restore(
-    file: Annotated[Path, typer.Argument(help="A backup, or the file of a stopped worker.")],
+    file: Annotated[
+        str,
+        typer.Argument(
+            help="The file or URL of a backup, the file of a stopped worker, or a folder of "
+            "backups for its newest. Default: the service's own --backups."
+        ),
+    ] = "",
     *,
     replace: Annotated[
         bool, typer.Option("--replace", help="Let the file win against newer records.")
@@ -98,18 +125,21 @@ def restore(
     a user whom the file has as forgotten is erased. Only with --data does an expired webhook record
     return. --replace applies to intents and last-seen times, and not to rules or webhook records.
     """
-    from presence_actors.actors.backup import read_backup, restore
+    from presence_actors.actors.backups.copying import restore
     from presence_actors.core.stored import Restored
 
+    service = cache(partial(_service, zone, address))
     if data is not None:
         if replace or address:
             raise UsageError("--replace and --address need a running service, and exclude --data")
+        if not file:
+            raise UsageError("--data needs a backup", remedy="give its file, folder or URL")
         config = ClusterConfig(zone=zone, share_data=share_data)
-        _restore_at_start(file.expanduser(), data.expanduser(), config, as_json=as_json)
+        _restore_at_start(_place(file, service), data.expanduser(), config, as_json=as_json)
         return
     with stages("Restoring"):
-        content = read_backup(file.expanduser())
-        counts = restore(_service(zone, address), content, replace=replace)
+        file, content = _read(_place(file, service), zone)
+        counts = restore(service(), content, replace=replace)
     _warn_of_webhooks(content)
     by_outcome = {outcome.value: counts[outcome] for outcome in Restored}
     if as_json:
@@ -119,12 +149,37 @@ def restore(
         say(f"restored {file}: {listed}")
 
 
-def _restore_at_start(file: Path, folder: Path, config: ClusterConfig, *, as_json: bool) -> None:
-    from presence_actors.actors.backup import leave_in_folder, read_backup
+def _place(given: str, service: "Callable[[], Service]") -> str:
+    """Return a URL or an absolute path; by default the home of a running service's backups."""
+    if not (given or service().config.backups):
+        raise UsageError("the service has no --backups", remedy="give a file, a folder or a URL")
+    given = given or f"{service().config.backups.rstrip('/')}/"
+    return given if "://" in given else str(Path(given).expanduser().absolute())
+
+
+def _read(place: str, zone: str) -> "tuple[str, list[StoredShard]]":
+    """Return the place and the content of a backup, or of a zone's newest in a folder."""
+    from presence_actors.actors.backups.copying import read_backup
+    from presence_actors.storage.backup_home import BackupHome, fetched, kind_of
+
+    if kind_of(place) == "directory":
+        home = BackupHome(place, zone)
+        if (newest := home.look().newest) is None:
+            raise UsageError(f"{place} has no backup of zone {zone}", remedy="give its file")
+        place = home.place_of(newest)
+    with fetched(place) as path:
+        return place, read_backup(path, name=place)
+
+
+def _restore_at_start(file: str, folder: Path, config: ClusterConfig, *, as_json: bool) -> None:
+    from presence_actors.actors.backups.copying import leave_in_folder
     from presence_actors.actors.control.preconditions import require_own_records
     from presence_actors.actors.one_process import held_folder
+    from presence_actors.actors.release import IN_A_JOB, is_temporary
 
-    content = read_backup(file)
+    if is_temporary(str(folder.absolute())):
+        raise UsageError(f"--data {folder} is {IN_A_JOB.removesuffix(', or a URL')}")
+    file, content = _read(file, config.zone)
     advice = "leave out --data to restore into the running service, or stop that first"
     with held_folder(folder, config.zone, if_in_use=advice):
         require_own_records(config, folder)
@@ -138,7 +193,7 @@ def _restore_at_start(file: Path, folder: Path, config: ClusterConfig, *, as_jso
 
 
 def _warn_of_webhooks(content: "list[StoredShard]") -> None:
-    from presence_actors.actors.backup import count_webhooks
+    from presence_actors.actors.backups.copying import count_webhooks
 
     users, triggers = count_webhooks(content)
     if users or triggers:

@@ -59,8 +59,8 @@ OpenShards = Annotated[
     bool,
     typer.Option(
         "--open-shards",
-        help="Start even if a file with records is damaged or missing. Its invisible users then "
-        "show, and its blocks and revocations are gone.",
+        help="Start even if records are damaged or missing. Their invisible users then "
+        "show, and their blocks and revocations are gone.",
     ),
 ]
 NoWait = Annotated[
@@ -100,6 +100,8 @@ def serve(
             uvloop.run(_run(zone, settings, as_json=as_json, stdin=stdin))
     if zone.lost is not None:
         raise PresenceError(f"the server has stopped, and has lost {zone.lost}")
+    if zone.missing_backup is not None:
+        raise PresenceError(f"the server has stopped without a backup: {zone.missing_backup}")
 
 
 def _settings(given: GivenOptions, *, stdin: bool) -> "Settings":
@@ -152,7 +154,7 @@ def _zone(settings: "Settings", *, open_shards: bool, waits: bool) -> Iterator["
         with folder.locked():
             require_none_running(folder)
             ended = folder.read_end()
-            zone = zone_of(replace(settings, ended=ended))
+            zone = zone_of(replace(settings, ended=ended), state=folder)
             server = stack.enter_context(serving(folder.path))
             stack.callback(folder.forget)
             stack.callback(lambda: folder.note_end(zone.ended))

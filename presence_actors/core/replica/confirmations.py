@@ -75,6 +75,9 @@ class Confirmations:
         witnesses: Witnesses | None,
     ) -> None:
         self._witnesses = witnesses
+        #: Without witnesses, a gateway soon lapses. Its clients then repeat their writes elsewhere,
+        #: which they would not do after an error.
+        self._lapse_ms = min(context.knobs.lease_ms, 2 * _WAIT_MS_MAX)
         self._context = context
         self._gossip = gossip
         self._receiver = receiver
@@ -155,6 +158,8 @@ class Confirmations:
                 trouble = self._claim(saved, able, now, is_restore=is_restore)
             else:
                 trouble = _NO_DISK
+            if trouble is _NO_WITNESSES:
+                until = Instant(until + self._lapse_ms)
             is_awaited = trouble is _TOO_SLOW or (trouble and send and saved)
             if is_awaited and now.instant < until:
                 ends = (peer.saves_until for peer in awaited if peer.saves_until > now.instant)

@@ -92,6 +92,7 @@ class Persistence:
         self._misplaced: list[tuple[ReplicaMachine, list[Row]]] = []
         #: The shards of an operator's start, until every worker has handed its records over.
         self._vouched: set[ShardId] = set()
+        self._may_be_new = True
         #: The shards of the worker's own file that are still to be loaded or found to be strays.
         self._unloaded: dict[ShardKey, StoredShard] = {}
         self._strays: deque[StoredShard] = deque()
@@ -171,9 +172,10 @@ class Persistence:
         self._strays.extend(event.strays)
         self._discard.files.extend(event.files)
 
-    def vouch_for(self, replica: ReplicaMachine) -> None:
+    def vouch_for(self, replica: ReplicaMachine, *, may_be_new: bool = True) -> None:
         """Take it that a shard in no file has no records, once all workers have read all files."""
         self._vouched.add(replica.shard)
+        self._may_be_new = may_be_new
 
     def load(self, replica: ReplicaMachine, now: Now) -> bool:
         """Fill a new replica from the file. Return whether there were records for it."""
@@ -312,7 +314,10 @@ class Persistence:
             stopped_at=self._ended,
             knobs=self._knobs,
         )
-        is_vouched_for = replica.shard in self._vouched or any(one.is_restored for one in found)
+        has_files = any(one.files for one in reports) or any(one.whole for one in found)
+        is_known = self._may_be_new or has_files or self.witnesses.roll.has_claims
+        is_vouched_for = is_known and replica.shard in self._vouched
+        is_vouched_for |= any(one.is_restored for one in found)
         is_all = not (self._receiver.is_partial or replica.misses_a_file)
         if is_vouched_for and is_all and replica.lacks_records:
             replica.note_records_complete()

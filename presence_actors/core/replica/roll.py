@@ -78,7 +78,7 @@ class Roll:
         claims = [
             (one.keeper, shard, c.copies, c.outlives > 0) for one, shard, c in self._standing()
         ]
-        return [claims, [(one.keeper, one.synced, one.witnesses) for one in self]]
+        return [claims, [(one.keeper, one.synced, one.witnesses, one.follows) for one in self]]
 
     def lacks_records(self, shard: ShardId, shards: int, found: Sequence[FoundFile]) -> bool:
         """Return whether a confirmed record of a shard may be in none of the files that were found.
@@ -107,10 +107,11 @@ class Roll:
                 # A replica that has not served has confirmed only a part of its shard.
                 if not any(not claim.outlives or (one.shards, its) in f.whole for f in there):
                     return True
+        present = {*files, *(one.keeper for one in self if one.follows in files)}
         # A shard without a claim may have got one that we have not seen.
         authors = [one for one, _, _ in claims or standing]
         return any(
-            2 * sum(any(k in files for k in machine) for machine in one.witnesses)
+            2 * sum(not present.isdisjoint(machine) for machine in one.witnesses)
             <= len(one.witnesses)
             for one in (authors if claims else sorted(authors, key=lambda one: one.at)[-1:])
         )

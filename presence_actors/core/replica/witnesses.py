@@ -74,6 +74,7 @@ class Witnesses:
         self.is_sealed = False
         #: {keeper whose records our file has: its `Custody.synced` there}, the newest last.
         self.keepers: dict[Keeper, int] = {self._keeper: 0}
+        self._follows: Keeper | None = None
         #: {shard: {set of keepers: the time of our first custody with it}}.
         self._copies: dict[ShardId, dict[_Copies, int]] = {}
         self._outlives: dict[ShardId, int] = {}
@@ -112,7 +113,7 @@ class Witnesses:
             grouped.setdefault(self._machines[name], []).append(keeper)
         before, self._witnesses = self._witnesses, tuple(map(tuple, grouped.values()))
         if before != self._witnesses:
-            self._renew_at = now.instant
+            self._renew_at, self.wants_save = now.instant, self.roll.has_claims
         self._count_votes()
         return before != self._witnesses
 
@@ -125,7 +126,8 @@ class Witnesses:
         """Take over the worker's file, which may be a new one. It has nothing of ours yet."""
         if stored is not None:
             self.note_roll(stored.custodies, now)
-            self.keepers = stored.keepers | self.keepers
+            self.keepers = {**stored.keepers, **self.keepers}
+            self._follows = [None, *stored.keepers][-1]
         self.end_save(is_saved=False)
         self._gist = None
 
@@ -209,7 +211,8 @@ class Witnesses:
             return None
         count = self.keepers[self._keeper] + self._has_new_records
         named = self.roll.prune() | {*[*self.keepers][-_KEEPERS_KEPT:]}
-        self.keepers = {k: n for k, n in self.keepers.items() if k in named or k == self._keeper}
+        named.add(self._keeper)
+        self.keepers = {k: n for k, n in self.keepers.items() if k in named}
         stored = Roll([*self.roll, self._custody(count)])
         if (gist := stored.gist()) == self._gist and not self._owed:
             return None
@@ -226,6 +229,7 @@ class Witnesses:
             self._owed, self._has_new_records = saving | self._owed, True
             return
         self._gist, self.keepers[self._keeper] = self._saving_gist, self._saving_count
+        self._follows = None
         waiting = {name_of(keeper) for keeper in saving}
         self._saved = {k: at for k, at in self._saved.items() if name_of(k) not in waiting} | saving
         self._answer |= waiting - {self._name}
@@ -277,8 +281,12 @@ class Witnesses:
             shard: Claim(tuple(copies), self._outlives.get(shard, 0))
             for shard, copies in sorted(self._copies.items())
         }
-        count = self.keepers[self._keeper] if synced is None else synced
-        return Custody(self._keeper, self._at, count, self._shards, claims, self._witnesses)
+        count, follows = self.keepers[self._keeper], self._follows
+        if synced is not None:  # It is for the file itself.
+            count, follows = synced, None
+        return Custody(
+            self._keeper, self._at, count, self._shards, claims, self._witnesses, follows
+        )
 
     def _note_served(self, custody: Custody) -> None:
         if len(self._served) < self._shards == custody.shards:

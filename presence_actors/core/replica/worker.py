@@ -144,7 +144,9 @@ class WorkerMachine:
         self._must_count_triggers = not speaks
         self._knobs = knobs
         #: An operator's start vouches for the files, even if the worker has to sync first.
-        self._first, self._is_vouched_for = first and not joins, first and may_be_new
+        self._first, self._is_vouched_for = first and not joins, first
+        #: False if the zone is known to have run. It then needs some file, or a roll.
+        self._may_be_new = may_be_new
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
@@ -389,9 +391,10 @@ class WorkerMachine:
                 disk.witnesses.end_save(is_saved=is_saved)
             case FlushRequested():
                 disk.writer.flush(now)
-            case OpenRequested():
-                for replica in self._replicas.values():
-                    replica.is_loss_accepted |= replica.awaits_records
+            case OpenRequested(shards=shards):
+                for shard, replica in self._replicas.items():
+                    if replica.awaits_records and (shards is None or shard in shards):
+                        replica.is_loss_accepted = True
         self._tick_by(disk.deadline(now))
 
     def _wake_confirming(self) -> None:
@@ -526,7 +529,7 @@ class WorkerMachine:
             _lanes=self._lanes,
         )
         if self._is_vouched_for and disk is not None and not disk.has_started:
-            disk.vouch_for(replica)
+            disk.vouch_for(replica, may_be_new=self._may_be_new)
         self._dispatch(shard, self._cluster_with_zones())
         return disk is not None and disk.load(replica, now)
 

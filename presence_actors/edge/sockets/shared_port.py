@@ -1,12 +1,17 @@
 """Listens on the port that the gateways of a machine share, while this one should get clients.
 
 The kernel gives each new connection to one of the listeners. So a proxy needs one entry for the
-machine, and finds the port closed only if none of its gateways is ready.
+machine. While none of its gateways is ready, they listen all the same, and answer 503: a proxy
+turns a closed port into a 502, after which a caller cannot know whether its request has arrived.
+
+A ready gateway shows itself to the others by sharing the UDP port of the same number, where nothing
+is read. That ends with its process, and needs no file.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 from collections.abc import Callable
@@ -38,6 +43,7 @@ class SharedPort:
         self._acceptor: Acceptor | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = False
+        self._sign: socket.socket | None = None
         # A socket that does not listen gets no connections, but shows whether the port is taken.
         self._bind().close()
 
@@ -57,13 +63,33 @@ class SharedPort:
             self._timer.cancel()
         if self._accept is not None:
             self._timer = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self.follow)
-        if self._accept is not None and self._is_ready():
+        is_ready = self._accept is not None and self._is_ready()
+        if is_ready:
+            self._sign = self._sign or self._take_sign(is_shared=True)
+        elif self._sign is not None:
+            self._sign.close()
+            self._sign = None
+        if self._accept is not None and (is_ready or self._is_none_ready()):
             self._acceptor = self._acceptor or self._open(self._accept)
         elif self._acceptor is not None:
             # The kernel would reset them, and a proxy cannot repeat every request after that.
             self._acceptor.accept_pending()
             self._acceptor.close()
             self._acceptor = None
+
+    def _is_none_ready(self) -> bool:
+        if (sign := self._take_sign(is_shared=False)) is not None:
+            sign.close()
+        return sign is not None
+
+    def _take_sign(self, *, is_shared: bool) -> socket.socket | None:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            sign = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+            sign.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
+            sign.bind(("127.0.0.1", self.port))
+            stack.pop_all()
+            return sign
+        return None
 
     def _open(self, accept: Callable[[socket.socket], Acceptor]) -> Acceptor | None:
         try:

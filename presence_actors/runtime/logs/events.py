@@ -15,6 +15,8 @@ MEANINGS: Final = {
     "ActorSilent": "A process does not answer the supervisor.",
     "ActorGone": "A process no longer exists, and is created again.",
     "ActorMoved": "A process restarts elsewhere, because its machine is lost or about to end.",
+    "ActorStalled": "A process is ended, because it hangs or has not started.",
+    "ReleaseTakenBack": "A node of a new release has not started, so the one before runs again.",
     "MachineAvoided": "A machine gets no node, because none could start there.",
     "SuccessorOrdered": "The supervisor is replaced, to resize a pool or to leave its machine.",
     "SuccessorFailed": "Its successor has not started, so it goes on, and tries again.",
@@ -73,6 +75,9 @@ MEANINGS: Final = {
     "DiskIncident": "A worker's file was damaged or deleted.",
     "FileLeftBehind": "The file of a worker that has moved stays on its old machine for now.",
     "FileHandedOver": "The records of such a file are saved elsewhere, and it is deleted.",
+    "BackupWritten": "The service has written a backup.",
+    "BackupRestored": "Shards have taken their records from the backup of the last stop.",
+    "BackupsFailed": "The folder or bucket of `--backups` is out of reach, slow, or refuses.",
     "BackupsUnavailable": "The state folder of `presence serve` cannot hold the socket that "
     "`presence backup` needs.",
     # Metrics, and the log itself.

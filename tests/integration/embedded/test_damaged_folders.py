@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from presence_actors import UsageError
-from presence_actors.actors.backup import read_backup
+from presence_actors.actors.backups.copying import read_backup
 from presence_actors.embedded import Server
 
 pytestmark = [pytest.mark.sockets, pytest.mark.slow]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdt import Row, VersionVector
-from presence_actors.actors.backup import read_backup
+from presence_actors.actors.backups.copying import read_backup
 from presence_actors.config import ClusterConfig
 from presence_actors.core.replica.persistence import batches_by_shard
 from presence_actors.core.stored import ShardChanges, ShardKey

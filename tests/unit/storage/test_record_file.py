@@ -92,7 +92,7 @@ def test_a_file_of_version_1_opens_for_ever(folder: Path, name: str) -> None:
     assert as_changes(read_only(folder / name).shards) == CHANGES
     assert bytes_of(folder) == bytes_of(GOLDEN)
     with RecordFile(folder / name) as file:
-        shards, damage = file.read()
+        shards, damage, _ = file.read()
     assert (as_changes(shards), damage) == (CHANGES, None)
     decoders = {"intent": decode_intent, "last_seen": decode_last_seen, "told": decode_notified}
     values = [decoders[row.key[2]](row.value) for one in as_changes(shards) for row in one.records]
@@ -269,7 +269,7 @@ def test_an_open_file_is_locked_and_private(tmp_path: Path) -> None:
 )
 def test_damage_is_found_and_spares_the_other_records(folder: Path, change: str) -> None:
     execute(folder / "closed.sqlite", change)
-    shards, damage = read_only(folder / "closed.sqlite")
+    shards, damage, _ = read_only(folder / "closed.sqlite")
     assert damage is not None
     damaged, *others = as_changes(shards)
     assert others == CHANGES[1:]

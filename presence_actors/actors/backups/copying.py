@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -35,6 +35,7 @@ from presence_actors.storage.errors import DiskError, FileDamaged, translated_er
 from presence_actors.storage.folders import replace_durably
 from presence_actors.storage.moving import add_file
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
+from presence_actors.storage.tables import is_empty
 from presence_actors.storage.worker_disk import files_of_zone
 
 __all__ = [
@@ -67,24 +68,26 @@ class Service(Protocol):
         ...
 
 
-def require_replaceable(path: Path) -> None:
-    """Raise `UsageError` if a backup at this path would destroy anything but an older backup."""
+def require_replaceable(path: Path, *, name: str = "") -> bool:
+    """Raise `UsageError` unless a path is free or has a backup. Return whether that has records."""
     if not os.path.lexists(path):
-        return
+        return False
     try:
-        with opened_to_read(path):
+        with opened_to_read(path) as database, translated_errors():
             if path in files_of_zone(path.parent, "*"):
                 raise FileDamaged("it is the file of a worker")
+            return not is_empty(database)
     except DiskError as error:
         raise UsageError(
-            f"{path} exists and is not a backup ({error})", remedy="choose another name"
+            f"{name or path} exists and is not a backup ({error})", remedy="choose another name"
         ) from error
 
 
-def write_backup(cluster: Service, path: Path) -> Counter[str]:
+def write_backup(cluster: Service, path: Path, *, unless_empty: bool = False) -> Counter[str]:
     """Write all records to a file, and return their number by kind. A failure leaves no file.
 
-    All armed triggers count under the kind `TRIGGER`, and ended ones under none.
+    All armed triggers count under the kind `TRIGGER`, and ended ones under none. With
+    `unless_empty`, a service that has no records writes nothing.
 
     Raises:
         Unavailable: A shard has no synced replica.
@@ -102,7 +105,8 @@ def write_backup(cluster: Service, path: Path) -> Counter[str]:
                         kinds |= {r.key: _kind_of(r) for r in changes.records if _counts(r, shard)}
                     counts.update(filter(None, kinds.values()))
                 file.sync()
-            replace_durably(file.path, path)
+            if counts or not unless_empty:
+                replace_durably(file.path, path)
     except DiskError as error:
         raise UsageError(f"{path} cannot be written ({error})") from error
     return counts
@@ -142,8 +146,8 @@ def count_webhooks(backup: list[StoredShard]) -> tuple[int, int]:
     return kinds[NOTIFIED_KEY], kinds[TRIGGER]
 
 
-def read_backup(path: Path) -> list[StoredShard]:
-    """Return the content of a backup or of a stopped worker's file.
+def read_backup(path: Path, *, name: str = "") -> list[StoredShard]:
+    """Return the content of a backup or of a stopped worker's file, which errors call `name`.
 
     Raises:
         UsageError: The file cannot be read, is damaged, or is from a later release.
@@ -154,22 +158,29 @@ def read_backup(path: Path) -> list[StoredShard]:
     except FileDamaged as error:
         shards, damage = [], str(error)
     except DiskError as error:
-        raise UsageError(f"{path} cannot be read ({error})") from error
+        raise UsageError(f"{name or path} cannot be read ({error})") from error
     if damage is not None:
         raise UsageError(
-            f"{path} is not an intact backup ({damage})",
+            f"{name or path} is not an intact backup ({damage})",
             remedy="give a file that `presence backup` wrote",
         )
     return shards
 
 
-def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Counter[Restored]:
+def restore(
+    cluster: Service,
+    backup: list[StoredShard],
+    *,
+    replace: bool,
+    only: Collection[ShardId] | None = None,
+) -> Counter[Restored]:
     """Add records to a cluster, and count each outcome once they are saved. Safe to repeat.
 
     Args:
         cluster: The running cluster.
         backup: The result of `read_backup`.
         replace: Whether these records supersede newer ones.
+        only: The shards to restore, if not all.
 
     Raises:
         Unavailable: A shard has no synced replica, or cannot save. Others may have been restored.
@@ -184,6 +195,8 @@ def restore(cluster: Service, backup: list[StoredShard], *, replace: bool) -> Co
     # All markers go first. Otherwise an interrupted restore could bring a forgotten user back.
     for some in (filter(is_marker, records), filterfalse(is_marker, records)):
         for shard, rows in batches_by_shard(some, shards=cluster.config.shards):
+            if only is not None and shard not in only:
+                continue
             outcomes = shards.ask(shard, "restore", rows, replace)
             if isinstance(outcomes, str):
                 raise Unavailable(what=outcomes, where=f"cluster {cluster.config.zone}")
