@@ -57,5 +57,5 @@ def wheels(disks: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def only_ray(disks: Path, wheels: Path) -> Path:
-    require_programs("haproxy", "curl", "setpriv")
+    require_programs("haproxy", "curl", "setpriv", "minio")
     return install_ray(Path(tempfile.mkdtemp(dir=disks)), wheels)

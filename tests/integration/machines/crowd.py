@@ -1,4 +1,4 @@
-"""A thousand users who stay behind one proxy, with triggers and intents, and a check of them."""
+"""A thousand users who stay behind one proxy, with triggers, intents and rules, and a check of them."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from presence_actors.backend import AsyncBackend, Prefix
 from presence_actors.client import Event, Interrupted, Status, connect
-from presence_actors.errors import Unavailable
+from presence_actors.errors import PresenceError, Unavailable
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.sim.promise.judge import SETTLED_MS
 from tests.integration.machines.app import App, eventually
@@ -25,6 +25,7 @@ CLIENTS, HIDDEN, FRIENDS = 1_000, 50, 10
 ABSENT = 200
 #: About the shortest wait that a trigger may have.
 _GONE_S = 4
+_STALKER = "stalker"
 #: The statuses of a user who does nothing. The second comes after ten minutes.
 _IDLE = ("online", "away")
 
@@ -41,6 +42,10 @@ class Crowd(App):
         self._visible = {*self._users} - self._hidden
         #: The users whose intent was confirmed. Its text is her name.
         self._intents: set[str] = set()
+        #: The users who have blocked `_STALKER`, and the tokens that are revoked.
+        self._blocking, self._revoked = self._users[1 :: CLIENTS // HIDDEN], list[str]()
+        #: What has happened in spite of those rules.
+        self._leaks: set[str] = set()
         self._visitors = (f"visitor{number}" for number in itertools.count())
         #: How often a client has lost its connection, and has been shown a doubt.
         self.interruptions = self.marks = 0
@@ -72,6 +77,18 @@ class Crowd(App):
         """Wait until all are served without a doubt. Fail if anybody was wronged at any time."""
         self._call(self._check())
 
+    def check_safety(self) -> None:
+        """Fail if anybody was wronged at any time, while the service may be down."""
+        self._assert_nobody_is_wronged()
+
+    def send(self) -> None:
+        """Send a message over a new connection. Unlike a write, it cannot be repeated blindly."""
+        self._call(self._send())
+
+    async def _send(self) -> None:
+        async with AsyncBackend(self._url, key=self._zone.key, timeout_s=30) as backend:
+            await backend.send("room:lobby", "news", {})
+
     def gateways(self) -> Counter[str]:
         """Return the number of clients at each gateway."""
         connected = [one for one in [*self.clients.values()] if one.connected]
@@ -86,6 +103,10 @@ class Crowd(App):
         # By the backend, since a client would say it again after a loss.
         await asyncio.gather(*(backend.set_intent(one, "invisible") for one in self._hidden))
         await asyncio.gather(*(self._choose(f"absent{number}") for number in range(ABSENT)))
+        await asyncio.gather(*(backend.hide(one, [_STALKER]) for one in self._blocking))
+        for number in range(HIDDEN):
+            self._revoked.append(backend.token(f"banned{number}", ttl_s=7_200))
+            await backend.revoke(f"banned{number}")
         groups = [range(first, first + 20) for first in range(0, CLIENTS, 20)]
         for group in groups:
             await asyncio.gather(*(self._sign_in(self._users[number]) for number in group))
@@ -94,7 +115,16 @@ class Crowd(App):
         )
         for group in groups:
             await asyncio.gather(*map(self._settle, group))
-        self._tasks.append(asyncio.create_task(self._keep_choosing()))
+        await self._sign_in(_STALKER)
+        await self.befriend(_STALKER, self._blocking)
+        self._tasks += map(asyncio.create_task, (self._keep_choosing(), self._keep_intruding()))
+
+    async def _keep_intruding(self) -> None:
+        for token in itertools.cycle(self._revoked):
+            with contextlib.suppress(PresenceError):
+                async with connect(self._url, token, timeout_s=2):
+                    self._leaks.add("a revoked token has connected")
+            await asyncio.sleep(0.2)
 
     async def _sign_in(self, user: str) -> None:
         token = self._backend.token(user, users=[Prefix("")], ttl_s=7_200)
@@ -122,6 +152,10 @@ class Crowd(App):
             await asyncio.sleep(0.5)
 
     def _note(self, user: str, event: Event) -> None:
+        if user == _STALKER:
+            if isinstance(event, Status) and event.status not in ("offline", "unknown"):
+                self._leaks.add(f"{event.user} was shown in spite of her block")
+            return
         super()._note(user, event)
         self.interruptions += isinstance(event, Interrupted)
         self.marks += isinstance(event, Status) and not event.certain
@@ -151,6 +185,7 @@ class Crowd(App):
             "reported as certainly offline": told & self._visible,
             "whose trigger has fired": self.fired & self._visible,
             "shown while invisible": shown & self._hidden,
+            "leaks": self._leaks,
         }
         assert not {what: (len(who), min(who)) for what, who in wronged.items() if who}
 

@@ -50,7 +50,7 @@ def download_wheels(folder: Path, source: Path = ROOT) -> None:
     )
     project = tomllib.loads(text_of(source / "pyproject.toml"))
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    needed.append("ray[default]")
+    needed += ["ray[default]", *project["project"]["optional-dependencies"].get("s3", ())]
     pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON]
     subprocess.run([*pip, "download", "-qq", "-c", listed, *needed], cwd=folder, check=True)
 

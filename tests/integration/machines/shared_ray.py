@@ -18,7 +18,14 @@ from typing import NamedTuple, TypeVar
 
 import tomli_w
 
+from crdt import Row, VersionVector
+from presence_actors.actors.backups.copying import read_backup
+from presence_actors.config import ClusterConfig
+from presence_actors.core.replica.persistence import batches_by_shard
+from presence_actors.core.stored import ShardChanges, ShardKey
+from presence_actors.core.values import INTENT_KEY
 from presence_actors.lab.experiments.real.network import HOME, Network
+from presence_actors.storage.record_file import RecordFile
 from tests.integration.machines.crowd import Crowd
 from tests.integration.machines.hosts import SYSTEM_PYTHON, Server, copy_project, steps
 from tests.integration.machines.zone import WEBHOOK_PORT
@@ -31,6 +38,17 @@ _HEAD, _LAPTOP = "10.0.0.1", "10.0.0.2"
 #: The proxy lists these from the start.
 _WORKERS = [f"10.0.0.{number}" for number in range(3, 9)]
 _DASHBOARD = f"http://{_HEAD}:8265"
+#: Ray then deletes an uploaded folder that nobody claims after 20 s, and not ten minutes.
+_WITH_REDIS = (
+    f"RAY_REDIS_ADDRESS={_LAPTOP}:6379",
+    "RAY_RUNTIME_ENV_TEMPORARY_REFERENCE_EXPIRATION_S=20",
+)
+_BUCKET_VARIABLES = f"""env_vars:
+  AWS_ENDPOINT_URL: http://{_LAPTOP}:9000
+  AWS_ACCESS_KEY_ID: presence
+  AWS_SECRET_ACCESS_KEY: only-for-tests
+  AWS_EC2_METADATA_DISABLED: "true"
+"""
 #: Runs a script as the ordinary user. The kernel gives each session an equal share of the cores.
 _AS_USER = f"""
 export HOME={HOME}/ray PATH={HOME}/venv/bin:/usr/bin:/bin COLUMNS=300
@@ -101,25 +119,42 @@ class RayHost(Server):
         """Like `shell`, for a command that may fail, and is repeated too often to be shown."""
         return self.machine.run(self._as_user(*scripts), check=False)
 
-    def start_ray(self) -> None:
+    def power_on(self) -> None:
+        """Boot a machine that is off, with its Ray."""
+        self.machine.power_on()
+        self.boot()
+        self.start_ray()
+
+    def start_ray(self, *variables: str) -> None:
         role = f"--address {_HEAD}:6379"
         if self.address == _HEAD:
             role = f"--head --num-cpus 0 --dashboard-host {_HEAD} --disable-usage-stats"
-        self.shell(f"ray start {role} --node-ip-address {self.address} >ray.log 2>&1")
+        self.shell(
+            f"{' '.join(variables)} ray start {role} --node-ip-address {self.address} >ray.log 2>&1"
+        )
 
 
 class SharedRay:
     """A head without CPUs, its machines, and a laptop that also has the proxy and the clients."""
 
-    def __init__(self, network: Network, wheels: Path, venv: Path) -> None:
+    def __init__(self, network: Network, wheels: Path, venv: Path, *, has_redis: bool) -> None:
         self._token = secrets.token_hex(32)
         self._host = partial(RayHost, network, wheels=wheels, venv=venv, token=self._token)
         self.head, self.laptop = self._host("head"), self._host("laptop")
         self.workers: list[RayHost] = []
         self.folder = self.laptop.home / "presence"
-        self.head.start_ray()
+        self.head_variables = _WITH_REDIS if has_redis else ()
+        if has_redis:
+            self.laptop.run("redis-server --daemonize yes --protected-mode no --save ''")
+        self.head.start_ray(*self.head_variables)
 
     # Ray's machines.
+
+    def replace_head(self) -> None:
+        """Start an empty head at the address of one that is off."""
+        for folder in (".local", ".cache"):
+            shutil.rmtree(self.head.home / folder, ignore_errors=True)
+        self.head.power_on()
 
     def add(self) -> RayHost:
         """Switch a new machine on. It is no part of Ray until its `start_ray`."""
@@ -136,14 +171,13 @@ class SharedRay:
         """Give machines notice together. Return a moment that is not after their deadline."""
         (command,) = section("Grow and shrink")
         command = re.sub(r"(?<=-seconds )\d+", str(seconds), command)
-        nodes = [self.ray_node(host) for host in hosts]
 
-        def notify(node: str) -> float:
-            self.head.shell(f"NODE_ID={node}", command)
-            return time.monotonic() - 1  # The command needs a moment to exit.
+        def notify(host: RayHost) -> float:
+            self.submit(f"MACHINE={host.address}", command)
+            return time.monotonic() - 4  # The job needs a moment to end.
 
         with ThreadPoolExecutor() as threads:
-            return min(threads.map(notify, nodes)) + seconds
+            return min(threads.map(notify, hosts)) + seconds
 
     def _state(self, kind: str) -> list[dict]:
         url = f"{_DASHBOARD}/api/v0/{kind}?detail=1&limit=1000"
@@ -152,10 +186,6 @@ class SharedRay:
         )
         listed = json.loads(done.stdout)["data"]["result"]["result"]
         return [one for one in listed if one["state"] == "ALIVE"]
-
-    def ray_node(self, host: RayHost) -> str:
-        (found,) = (one for one in self._state("nodes") if one["node_ip"] == host.address)
-        return found["node_id"]
 
     def actors(self) -> dict[str, Actor]:
         """Return the nodes and supervisors by name."""
@@ -199,10 +229,24 @@ class SharedRay:
         if nodes:
             del options["nodes_per_machine"]
             options["nodes"], ports = nodes, range(4000, 4000 + nodes)
+        with (self.folder / "env.yaml").open("a") as file:
+            file.write(_BUCKET_VARIABLES)
+        (self.laptop.machine.disk / "buckets/my-bucket").mkdir(parents=True)
+        shutil.copy(shutil.which("minio"), self.laptop.machine.disk)
+        self.start_bucket()
         (self.folder / "presence.toml").write_text(tomli_w.dumps(options))
         entries = [f"    server {at}:{port} {at}:{port}\n" for at in _WORKERS for port in ports]
         (self.folder / "haproxy.cfg").write_text("".join([proxy, *entries]))
         self.laptop.run("setsid haproxy -D -f ray/presence/haproxy.cfg >haproxy.log 2>&1")
+
+    def start_bucket(self, password: str = "only-for-tests") -> None:  # noqa: S107
+        """Start MinIO, in place of one that runs."""
+        self.laptop.run(
+            "pkill -KILL -x minio && sleep 1",
+            f"export MINIO_ROOT_USER=presence MINIO_ROOT_PASSWORD={password} MINIO_UPDATE=off",
+            "setsid ./minio server --quiet buckets >minio.log 2>&1 &",
+            "until curl -fs http://127.0.0.1:9000/minio/health/cluster; do sleep 0.2; done",
+        )
 
     def submit(self, *scripts: str) -> str:
         """Run blocks of the page in its folder."""
@@ -221,6 +265,37 @@ class SharedRay:
         began = time.monotonic()
         self.submit(section("Start")[0])
         report(f"the job has started the service on cold machines in {seconds_since(began)}")
+
+    def name_wheel(self, folder: str, *changes: str) -> None:
+        """Build the clone anew after some commands in it, and name that wheel in `env.yaml`."""
+        self.submit(
+            *(f"(cd ../clone; {one})" for one in changes),
+            f"python3 -m pip wheel --quiet --no-deps --wheel-dir {folder} ../clone",
+            f"sed -i -E 's|[}}]/(.*/)?presence_actors|}}/{folder}/presence_actors|' env.yaml",
+        )
+
+    def intents_in_backup(self) -> dict[str, Row]:
+        done = self.presence(f"backup {HOME}/ray/backup.sqlite --address auto")
+        assert done.returncode == 0, done.stdout
+        rows = (row for one in read_backup(self.head.home / "backup.sqlite") for row in one.records)
+        return {row.key[1]: row for row in rows if row.key[2] == INTENT_KEY}
+
+    def add_records(self, count: int) -> dict[str, bytes]:
+        """Restore copies of one intent for many users, and return the value of each."""
+        model, shards = self.intents_in_backup()["absent0"], ClusterConfig().shards
+        rows = [
+            model._replace(key=tuple(part.replace("absent0", f"kept{n}") for part in model.key))
+            for n in range(count)
+        ]
+        with RecordFile(self.head.home / "many.sqlite") as file:
+            file.write(
+                ShardChanges(ShardKey(shards, shard), batch, VersionVector())
+                for shard, batch in batches_by_shard(rows, shards=shards)
+            )
+        self.head.run("chown ray: ray/many.sqlite")
+        done = self.presence(f"restore {HOME}/ray/many.sqlite --address auto")
+        assert done.returncode == 0, done.stdout
+        return {row.key[1]: row.value for row in rows}
 
     def is_healthy(self) -> bool:
         done = self.presence("status --address auto")
@@ -243,6 +318,8 @@ def seconds_since(moment: float) -> str:
 
 
 @contextlib.contextmanager
-def shared_ray(folder: Path, wheels: Path, venv: Path) -> Iterator[SharedRay]:
+def shared_ray(
+    folder: Path, wheels: Path, venv: Path, *, has_redis: bool = False
+) -> Iterator[SharedRay]:
     with Network(folder) as network:
-        yield SharedRay(network, wheels, venv)
+        yield SharedRay(network, wheels, venv, has_redis=has_redis)

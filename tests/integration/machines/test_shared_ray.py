@@ -7,14 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from crdt import Row, VersionVector
-from presence_actors.actors.backups.copying import read_backup
-from presence_actors.config import ClusterConfig
-from presence_actors.core.replica.persistence import batches_by_shard
-from presence_actors.core.stored import ShardChanges, ShardKey
-from presence_actors.core.values import INTENT_KEY
 from presence_actors.lab.experiments.real.network import HOME
-from presence_actors.storage.record_file import RecordFile
 from tests.integration.machines.hosts import SYSTEM_PYTHON
 from tests.integration.machines.shared_ray import (
     SharedRay,
@@ -59,11 +52,7 @@ def test_jobs_start_upgrade_and_stop_the_service_and_a_cold_spare_takes_a_node(r
         (old,) = loaded_code(ray)
 
         # The source changes, and its version does not.
-        ray.submit(
-            "echo '# Changed.' >>../clone/presence_actors/errors.py",
-            "python3 -m pip wheel --quiet --no-deps --wheel-dir new ../clone",
-            "rm *.whl; sed -i 's|}/|}/new/|' env.yaml",
-        )
+        ray.name_wheel("new", "echo '# Changed.' >>presence_actors/errors.py")
         began = time.monotonic()
         ray.submit(*section("Upgrade"))
         report(f"the upgrade took {seconds_since(began)}, and showed {crowd.marks} marks")
@@ -90,31 +79,6 @@ def test_jobs_start_upgrade_and_stop_the_service_and_a_cold_spare_takes_a_node(r
     within(10, lambda: not ray.actors(), "no actor is left")
 
 
-def intents_in_backup(ray: SharedRay) -> dict[str, Row]:
-    done = ray.presence(f"backup {HOME}/ray/backup.sqlite --address auto")
-    assert done.returncode == 0, done.stdout
-    shards = read_backup(ray.head.home / "backup.sqlite")
-    return {row.key[1]: row for one in shards for row in one.records if row.key[2] == INTENT_KEY}
-
-
-def add_records(ray: SharedRay) -> dict[str, bytes]:
-    """Restore copies of one intent for many users, and return the value of each."""
-    model, shards = intents_in_backup(ray)["absent0"], ClusterConfig().shards
-    rows = [
-        model._replace(key=tuple(part.replace("absent0", f"kept{number}") for part in model.key))
-        for number in range(RECORDS)
-    ]
-    with RecordFile(ray.head.home / "many.sqlite") as file:
-        file.write(
-            ShardChanges(ShardKey(shards, shard), batch, VersionVector())
-            for shard, batch in batches_by_shard(rows, shards=shards)
-        )
-    ray.head.run("chown ray: ray/many.sqlite")
-    done = ray.presence(f"restore {HOME}/ray/many.sqlite --address auto")
-    assert done.returncode == 0, done.stdout
-    return {row.key[1]: row.value for row in rows}
-
-
 @pytest.mark.parametrize("spares", [0, 2], ids=["no_spare", "spares"])
 def test_two_of_three_machines_are_drained_together_and_no_record_is_lost(ray, spares) -> None:
     """A pool has no spares, since it uses every machine. So the zone with spares is none."""
@@ -123,7 +87,7 @@ def test_two_of_three_machines_are_drained_together_and_no_record_is_lost(ray, s
     ray.start()
     others = ray.join(spares)
     with ray.crowd() as crowd:
-        records = add_records(ray)
+        records = ray.add_records(RECORDS)
         ray.wait_until_on(machines, within_s=60)
         first = ray.supervisor().host
         second, survivor = (one for one in machines if one is not first)
@@ -141,7 +105,7 @@ def test_two_of_three_machines_are_drained_together_and_no_record_is_lost(ray, s
 
         def assert_nothing_is_lost() -> None:
             crowd.check()
-            found = {user: row.value for user, row in intents_in_backup(ray).items()}
+            found = {user: row.value for user, row in ray.intents_in_backup().items()}
             assert len(records.items() - found.items()) == 0
 
         if not spares:
@@ -158,6 +122,7 @@ def test_two_of_three_machines_are_drained_together_and_no_record_is_lost(ray, s
 def test_an_installed_release_skips_a_spare_that_has_only_ray(ray, monkeypatch) -> None:
     machines, bare, fit = ray.join(3), ray.add(), ray.add()
     ray.prepare(nodes=3)
+    ray.submit("sed -i /^backups/d presence.toml")
     shutil.copytree(ray.folder, ray.head.home / "presence")
     ray.head.run(
         f"chown -R ray: ray; {SYSTEM_PYTHON} -m venv release",

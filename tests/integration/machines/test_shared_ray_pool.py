@@ -77,7 +77,9 @@ def drained_at(ray: SharedRay, crowd: Crowd, grown_at: float) -> float:
 
 def scrape(host: RayHost, metric: str) -> dict[str, float]:
     """Return a metric by seat, from one scrape of a machine."""
-    text = host.machine.run("curl -fsS http://127.0.0.1:9479/metrics").stdout
+    key = (host.machine.disk.parents[1] / "laptop/disk/ray/presence/metrics.key").read_text()
+    header = f"-H 'Authorization: Bearer {key.strip()}'"
+    text = host.machine.run(f"curl -fsS {header} http://{host.address}:9479/metrics").stdout
     found = re.findall(rf'(?m)^{metric}{{.*seat="(\w+)".*}} (\S+)$', text)
     return {seat: float(value) for seat, value in found}
 
