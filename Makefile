@@ -277,7 +277,7 @@ RESOLVE = build/lock/bin/pip-compile --quiet --generate-hashes --allow-unsafe --
 lock: $(STAMP)  ## regenerate the lock files (ARGS="--upgrade")
 	$(BIN)/python -m venv build/lock
 	build/lock/bin/python -m pip install $(PIP_OPTIONS) pip-tools
-	$(RESOLVE) --extra dev --extra bench --output-file requirements.lock pyproject.toml
+	$(RESOLVE) --all-extras --output-file requirements.lock pyproject.toml
 	$(BIN)/python -m tests.lowest >build/lowest.in
 	$(RESOLVE) --no-annotate --output-file requirements-lowest.lock build/lowest.in
 	$(RESOLVE) --no-annotate --output-file examples/community/requirements.lock examples/community/requirements.txt

@@ -43,8 +43,10 @@ def problems_of(name: str, tree: ast.Module) -> Iterator[str]:
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):
                     yield f"line {node.lineno} waits for Ray without a timeout"
-        if is_ray(node, "remote") and name != "presence_actors/actors/ray/actor_factory.py":
-            yield f"line {node.lineno} makes an actor; only actor_factory.py may"
+        if is_ray(node, "remote") and not name.endswith(
+            ("ray/actor_factory.py", "ray/guardian.py")
+        ):
+            yield f"line {node.lineno} makes an actor; only actor_factory.py and guardian.py may"
 
 
 def test_the_source_keeps_the_house_rules():

@@ -35,7 +35,7 @@ _LINES_SHOWN: Final = 60
 _PERMISSIONS: Final = "permissions"
 _PROMISE: Final = "promise"
 #: The scenarios that report how often each of their rules applied.
-_JUDGED: Final = (_PERMISSIONS, _PROMISE)
+_JUDGED: Final = (_PERMISSIONS, _PROMISE, "starts")
 _MS_PER_HOUR: Final = 3_600_000
 #: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
@@ -43,7 +43,7 @@ _DIGITS_MAX: Final = 18
 _BAR_COLUMNS: Final = 8
 
 _SCENARIO: Final = typer.Option(
-    help="One kind of fault, `swarm` for all, `promise`, `permissions` or `changes`."
+    help="One kind of fault, `swarm` for all, `promise`, `permissions`, `starts` or `changes`."
 )
 _NODES: Final = typer.Option(
     "--nodes/--apart", help="Pair each worker with a gateway in one process. Default: by seed."

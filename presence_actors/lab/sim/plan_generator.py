@@ -42,6 +42,7 @@ from presence_actors.lab.sim.plan import (
 )
 from presence_actors.lab.sim.promise.draw import draw_promise
 from presence_actors.lab.sim.promise.plans import PROMISE
+from presence_actors.lab.sim.starts import STARTS, draw_starts
 from presence_actors.lab.sim.swarm.workload import (
     WARM_UP_MS,
     draw_app_server,
@@ -343,6 +344,7 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     PERMISSIONS: FAULT_KINDS,
     CHANGES: CHANGE_FAULTS,
     PROMISE: (),
+    STARTS: (),
 }
 
 
@@ -379,7 +381,7 @@ _AS_DRAWN: Final = Options()
 
 def has_nodes(seed: int, options: Options) -> bool:
     """Return whether a run consists of nodes. Otherwise workers and gateways are apart."""
-    if options.nodes is not None or options.scenario == PROMISE:
+    if options.nodes is not None or options.scenario in (PROMISE, STARTS):
         return options.nodes is not False
     return seed % 2 == 1 and options.gateways is None and options.scenario != _STILL
 
@@ -410,6 +412,10 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     kinds, is_of_permissions = _kinds(options), options.scenario == PERMISSIONS
     if options.scenario == PROMISE:
         return _with_pulse(_promise(seed, options), options)
+    if options.scenario == STARTS:
+        if options != Options(STARTS):
+            raise UsageError(f"scenario {STARTS!r} draws its own cluster, faults and length")
+        return draw_starts(seed)
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = with_room_to_move(plan) if options.scenario == CHANGES else plan

@@ -13,6 +13,7 @@ from presence_actors.lab.sim.plan_generator import Options, draw_plan
 from presence_actors.lab.sim.promise.plans import PROMISE
 from presence_actors.lab.sim.promise.scenario import Promise
 from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.starts import STARTS, Starts
 from presence_actors.lab.sim.swarm.scenario import Swarm
 from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 
@@ -84,6 +85,8 @@ def new_run(seed: int, options: Options) -> Run:
     plan = draw_plan(seed, options)
     if options.scenario == PROMISE:
         return Run(Promise(plan))
+    if options.scenario == STARTS:
+        return Run(Starts(plan))
     return Run(Permissions(plan) if options.scenario == PERMISSIONS else Swarm(plan))
 
 

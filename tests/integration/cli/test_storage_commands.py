@@ -244,7 +244,7 @@ def test_a_file_of_a_later_release_is_refused_untouched(operator: Operator, tmp_
         (("up", "--dev", "--data", "{notes}"), "must be a folder, or none"),
         (("up", "--dev", "--data", ""), "must be a folder, or none"),
         (("backup", "{notes}"), "exists and is not a backup"),
-        (("backup", "{folder}"), "exists and is not a backup (Is a directory)"),
+        (("backup", "{folder}"), "no cluster a is running here"),
         (("backup", "{folder}/new"), "no cluster a is running here"),
         (("restore", "{notes}"), "is not an intact backup (file is not a database)"),
         (("restore", "{folder}/missing"), "cannot be read (No such file or directory)"),

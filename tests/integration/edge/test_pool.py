@@ -105,8 +105,8 @@ async def test_the_port_leads_to_the_gateways_that_are_ready(monkeypatch) -> Non
         with monkeypatch.context() as patch:
             patch.setattr(type(zone.gateways[0]._machine), "unready", "lapsed")
             await asyncio.sleep(0.3)
-            with pytest.raises(aiohttp.ClientConnectorError):
-                await zone.answering()
+            async with aiohttp.request("GET", f"http://127.0.0.1:{zone.port}/readyz") as answer:
+                assert answer.status == 503
         await asyncio.sleep(0.3)
         assert await zone.answering() == {"a/g0", "a/g2"}
 

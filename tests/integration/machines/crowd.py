@@ -1,4 +1,4 @@
-"""A thousand users who stay behind one proxy, with triggers, intents and rules, and a check of them."""
+"""A thousand users behind one proxy, with triggers, intents and rules, and a check of them."""
 
 import asyncio
 import contextlib
@@ -87,7 +87,7 @@ class Crowd(App):
 
     async def _send(self) -> None:
         async with AsyncBackend(self._url, key=self._zone.key, timeout_s=30) as backend:
-            await backend.send("room:lobby", "news", {})
+            await backend.send("lobby", "news", {})
 
     def gateways(self) -> Counter[str]:
         """Return the number of clients at each gateway."""
@@ -103,7 +103,7 @@ class Crowd(App):
         # By the backend, since a client would say it again after a loss.
         await asyncio.gather(*(backend.set_intent(one, "invisible") for one in self._hidden))
         await asyncio.gather(*(self._choose(f"absent{number}") for number in range(ABSENT)))
-        await asyncio.gather(*(backend.hide(one, [_STALKER]) for one in self._blocking))
+        await asyncio.gather(*(backend.block(one, [_STALKER]) for one in self._blocking))
         for number in range(HIDDEN):
             self._revoked.append(backend.token(f"banned{number}", ttl_s=7_200))
             await backend.revoke(f"banned{number}")

@@ -25,10 +25,9 @@ pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(1_800)]
 DEPLOY = "deploy --config presence.toml"
 RECORDS, OUTAGE_S = 1_000_000, 300
 BREAK = (
-    "sed -i 's/^        self._settings = settings$/        raise RuntimeError(\"broken\")/' "
-    "presence_actors/actors/node.py"
+    "sed -i 's/self._settings = settings$/raise RuntimeError(1)/' presence_actors/actors/node.py"
 )
-MEND = "sed -i 's/raise RuntimeError(\"broken\")/self._settings = settings  # Mended./' presence_actors/actors/node.py"
+MEND = "sed -i 's/raise RuntimeError(1)/self._settings=settings/' presence_actors/actors/node.py"
 
 
 @pytest.fixture

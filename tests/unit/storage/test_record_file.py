@@ -189,7 +189,7 @@ def test_rules_are_kept_with_their_holders_and_tied_to_their_kinds(tmp_path: Pat
     older = [row._replace(epoch=row.epoch - 1) for row in RULES]
     with RecordFile(tmp_path / "file") as file:
         file.write([ShardChanges(KEY, RULES), ShardChanges(KEY, older)])
-        assert not file.is_empty()
+        assert not file.is_needless()
         assert as_changes(file.read().shards)[0].records == RULES
     execute(tmp_path / "file", "UPDATE rules SET kind = 'hides/eve' WHERE kind = 'hides/alice'")
     assert "invalid records: 1 block" in read_only(tmp_path / "file").damage
@@ -304,7 +304,7 @@ def test_session_notes_are_changed_or_replaced_and_none_leaves_them(tmp_path: Pa
             (stored,) = file.read().shards
             assert (stored.sessions, stored.vector) == (Sessions(notes, {W0: 5}), CHANGES[0].vector)
         file.delete(KEY)
-        assert file.is_empty()
+        assert file.is_needless()
 
 
 _EPOCHS = st.integers(0, 2**64 - 1)

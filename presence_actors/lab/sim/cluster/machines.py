@@ -172,6 +172,19 @@ class _Ray(Hosts):
             del disks[source].files[worker]
         return False
 
+    def collect_files(self, source: str, heir: NodeName) -> None:
+        world, process = self._machines, self._machines.processes[heir]
+        files = world.disk_on[source].files
+        is_idle = not any(world.place_of(one) == source for one in world.running)
+        if files and is_idle and self.reaches(source) and world.answers_supervisor(process):
+            names = (NodeName(f"{heir}.{self._random.getrandbits(32)}") for _ in files)
+            moved = dict(zip(names, files.values(), strict=True))
+            files.clear()
+            world.disks_of(process).files.update(moved)
+            world.tell(
+                heir, as_strays([*moved.values()], DiskRead(files=[*moved], is_own_read=False))
+            )
+
     def remove_files(self, worker: NodeName, removal: Removal) -> bool:
         source, target = (self._machines.disk_on[one].files for one in removal.route)
         if removal.except_of is None and "." not in "".join(source):

@@ -159,6 +159,9 @@ class Hosts:
         """Move or copy the file of an ended worker. Return False if that must be tried again."""
         return True
 
+    def collect_files(self, _source: str, _heir: NodeName) -> None:
+        """Bring all files of a machine without a worker to one that runs."""
+
     def remove_files(self, worker: NodeName, removal: Removal) -> bool:
         """Move the files of a worker that has just stopped. Return False if they stay behind."""
         return self.carry_file(worker, *removal.route)
@@ -263,6 +266,8 @@ class Supervisor:
         supervision, reconciler, now = self.supervision, self._reconciler, self._world.now
         if machines := self._hosts.machines(self._zone):
             self._clear_machines(machines)
+            for source, heir in supervision.plan_collection(machines).items():
+                self._hosts.collect_files(source, heir.name)
             is_changing = reconciler.is_changing
             if successor := self._succession.successor(
                 machines, next(iter(machines)), now.instant, is_changing=is_changing

@@ -18,7 +18,7 @@ BROKEN = replace(Z, is_wanted=False, hindrance="it has no Python")
 DRAINED = replace(X, is_wanted=False, ends_at=99_000)
 
 
-def test_a_machine_gets_no_node_before_its_check_and_a_failed_one_is_repeated_ever_later() -> None:
+def test_a_machine_gets_no_node_before_its_check_and_a_failed_one_is_repeated() -> None:
     fitness, machines = Fitness(["X"]), {"x": X, "y": Y, "z": Z}
 
     def usable(now: int) -> str:
@@ -32,14 +32,14 @@ def test_a_machine_gets_no_node_before_its_check_and_a_failed_one_is_repeated_ev
         [],
     )
     asked = [0]
-    for now in range(0, 1_000_000, 1_000):
+    for now in range(0, 300_000, 1_000):
         if now == asked[-1]:
             fitness.note("Z", BROKEN.hindrance, now)
         elif fitness.take_due(machines, now):
             asked.append(now)
             fitness.note("Z", BROKEN.hindrance, now)
         assert fitness.judged(machines, (), now)["z"] == BROKEN
-    assert [at // 1_000 for at in asked] == [0, 15, 45, 105, 225, 465, 765]
+    assert [at // 1_000 for at in asked] == [0, 15, 45, 105, 165, 225, 285]
     fitness.note("Z", "", 1_000_000)
     assert usable(1_000_000) == "xyz"
 

@@ -19,6 +19,7 @@ class FakeCluster:
 
     config = ClusterConfig()
     stopped = False
+    missing_backup = None
 
     def __init__(self, ending: signal.Signals | None) -> None:
         self._ending = ending
