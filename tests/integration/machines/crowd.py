@@ -103,7 +103,7 @@ class Crowd(App):
         # By the backend, since a client would say it again after a loss.
         await asyncio.gather(*(backend.set_intent(one, "invisible") for one in self._hidden))
         await asyncio.gather(*(self._choose(f"absent{number}") for number in range(ABSENT)))
-        await asyncio.gather(*(backend.block(one, [_STALKER]) for one in self._blocking))
+        await asyncio.gather(*(backend.block(one, _STALKER) for one in self._blocking))
         for number in range(HIDDEN):
             self._revoked.append(backend.token(f"banned{number}", ttl_s=7_200))
             await backend.revoke(f"banned{number}")
