@@ -175,6 +175,7 @@ def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards, lost, mo
     world.run(SAVED_MS)
     world.replace_cluster(cluster(shards=shards))
     world.disks.replace(W[0], older)
+    world.disks.files[W[1]].roll = None  # As from 0.5.0. The roll would keep the shards closed.
     world.cut([G[0]], [W[1]])
     send = world._send
 

@@ -7,8 +7,11 @@ import pytest
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Hide
 from presence_actors.core.events import ActRequested, DiskRead
+from presence_actors.core.ids import user_topic
 from presence_actors.core.session.interface import ViewHappened, WelcomeHappened
+from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
+from presence_actors.lab.sim.cluster.disks import as_strays
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.judge import Interface, Look, look_of
@@ -247,21 +250,24 @@ def test_a_repeated_invisible_does_not_undo_a_later_intent() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("opener", ["file", "operator"])
 def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str) -> None:
-    """After a loss of power, one of four machines is back and runs all nodes."""
-    world = cluster()
+    """After a loss of power, three of five machines are back, and run all nodes."""
+    world = cluster(5)
     hidden, visible = USERS[::2], USERS[1::2]
     for client in sign_in(world, [0], hidden):
         client.ask(Intent(status="invisible"))
         world.run(500)
         client.ask(Bye())
     world.run(3_000)
-    for index in range(4):
-        world.kill(f"a/w{index}", restart_after_ms=None)
-    away = {name: world.disks.files.pop(name) for name in ("a/w1", "a/w2", "a/w3")}
+    shard = shard_of(user_topic("default", hidden[0]), shards=world.config.shards)
+    names = [f"a/w{index}" for index in range(5)]
+    for name in names:
+        world.kill(name, restart_after_ms=None)
+    away = {name: world.disks.files.pop(name) for name in members_of(shard, world.rollout().layout)}
     for machine in away:
         world.remove_machine(machine)
-    for name in ("a/w0", *away):
-        world.start(name, beside="a/w0")
+    first, *_ = left = [name for name in names if name not in away]
+    for name in (*left, *away):
+        world.start(name, beside=first if name in away else None)
     world.run(world.config.knobs.returns_ms(0))
     clients = sign_in(world, [0])
     for client in clients:
@@ -275,7 +281,7 @@ def test_a_shard_without_its_records_is_closed_and_the_others_serve(opener: str)
     if opener == "operator":
         world.open_shards()
     for name, file in away.items() if opener == "file" else ():
-        world.tell(name, DiskRead(strays=file.read(), is_own_read=False))
+        world.tell(name, as_strays([file], DiskRead(is_own_read=False)))
     assert shown(visible) == {"online"}
     assert shown(hidden) == ({"offline"} if opener == "file" else {"offline", "online"})
 

@@ -161,6 +161,7 @@ def test_no_old_file_backup_or_device_revives_an_intent_or_reveals_a_user() -> N
     )
     assert ({r.key[1] for r in records if r.key[2] == "intent"}, outdated) == ({*users[1:]}, 2)
     arrive(world, "carol", [0]), arrive(world, "dave", [0])
+    old_file.roll = world.disks.files[W[1]].roll  # Otherwise it would wait for an operator.
     world.disks.replace(W[1], old_file)
     for _ in range(2):
         restart(world)

@@ -241,6 +241,8 @@ def test_it_counts_anew_if_the_last_file_is_lost(shards) -> None:
     visit(club, 1)
     club.disk_on[ZONE[1]].files.clear()
     start_anew(club, shards=shards)
+    club.run(2 * S)
+    club.open_shards()
     fires(club, club.elapsed_ms + LONG_MS, reason=None)
 
 

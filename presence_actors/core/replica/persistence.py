@@ -135,7 +135,7 @@ class Persistence:
         """Delete a replica that the worker has dropped from the file, without losing a record."""
         key = ShardKey(self._shards, replica.shard)
         self.writer.forget(replica.shard)
-        self.witnesses.drop(replica.shard)
+        self.witnesses.drop(replica.shard, now)
         self._whole.discard(key)
         self._vouched.discard(replica.shard)
         self._receiver.note_moved()

@@ -64,10 +64,10 @@ class Roll:
             if one.at >= self._custodies.get(one.keeper, one).at:
                 self._custodies[one.keeper] = one
 
-    def prune(self) -> set[Keeper]:
-        """Drop the custodies that have ended and that no other names. Return the named keepers."""
+    def prune(self, running: Iterable[Keeper] = ()) -> set[Keeper]:
+        """Keep the custodies that stand, are named, or are of `running`. Return their keepers."""
         standing = {one.keeper: one for one, _, _ in self._standing()}
-        named = {*standing}
+        named = {*standing, *running}
         for one in standing.values():
             named.update(*one.witnesses, *(s for c in one.claims.values() for s in c.copies))
         self._custodies = {key: one for key, one in sorted(self._custodies.items()) if key in named}

@@ -15,7 +15,7 @@ wrong clock ends no claim.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import combinations
+from itertools import chain, combinations
 from typing import Final
 
 from presence_actors.config import Knobs
@@ -173,19 +173,23 @@ class Witnesses:
     def is_outdated(self, shard: ShardId, able: Collection[Keeper]) -> bool:
         """Return whether a replica should find out who has its records, although nobody writes.
 
-        One that is left alone does not. Until it confirms a write, its peer's file is as good.
+        One that is left alone with a good file does not. Until it confirms a write, its peer's file
+        is as good.
         """
         if shard not in self._copies:
             return bool(able)
-        return len(able) >= COPIES and self._copies[shard].keys() != {*_pairs(able)}
+        if len(able) < COPIES:
+            return any(keeper not in one for keeper in able for one in self._copies[shard])
+        return self._copies[shard].keys() != {*_pairs(able)}
 
     def note_opened(self, shard: ShardId, now: Now) -> None:
         """Record that a replica serves from the files that were found, whatever they lack."""
         self._outlives[shard] = max(1, now.instant + self._lead)
         self._at = max(self._at, self._outlives[shard])
 
-    def drop(self, shard: ShardId) -> None:
-        """End the claim of a replica that has gone."""
+    def drop(self, shard: ShardId, now: Now) -> None:
+        """End the claim of a replica that has gone, at once, since the worker may stop next."""
+        self._renew_at = now.instant
         self._copies.pop(shard, None)
         self._outlives.pop(shard, None)
 
@@ -210,7 +214,7 @@ class Witnesses:
         if not self.roll.has_claims:
             return None
         count = self.keepers[self._keeper] + self._has_new_records
-        named = self.roll.prune() | {*[*self.keepers][-_KEEPERS_KEPT:]}
+        named = self.roll.prune(chain(*self._witnesses)) | {*[*self.keepers][-_KEEPERS_KEPT:]}
         named.add(self._keeper)
         self.keepers = {k: n for k, n in self.keepers.items() if k in named}
         stored = Roll([*self.roll, self._custody(count)])

@@ -44,8 +44,8 @@ _STEP_MS: Final = 100
 _BLACKOUTS: Final = 3
 #: A write that an open replica still lacks after this time has been done without.
 _DONE_WITHOUT_MS: Final = 6_000
-#: An older folder is at least this much older. The last moments may be known to nobody else.
-_OLDER_MS: Final = 5_000
+#: The other machines learn within this time that a file has grown, and so can tell an older one.
+_NOTICED_MS: Final = 6_000
 #: The time for a start, and for returned machines to get their nodes and hand over their files.
 _START_MS: Final = 10_000
 _RETURN_MS: Final = 120_000
@@ -156,11 +156,12 @@ class Starts(Scenario):
         yield from self._pass(random.randrange(3_000, 8_000))
         older = {one: self._copy_of(one) for one in world.sites}
         struck = yield from self._trouble()
-        yield from self._pass(_OLDER_MS + random.randrange(3_000))
+        yield from self._pass(random.randrange(2_000, 2 * _NOTICED_MS))
 
         self._needed = [one for one in self._confirmed if not self._is_done_without(one)]
         known, layout = {*self._confirmed}, world.supervisors[ZoneId("a")].layout
         places = {one.name: world.place_of(one) for one in world.running}
+        noticed = [one for one in self._needed if self._age_ms(one) > _NOTICED_MS]
         spread_ms = random.choice([0, 0, 0, 300, 2_500])
         for machine in random.sample(world.sites, len(world.sites)):
             if machine not in world.off:
@@ -178,6 +179,8 @@ class Starts(Scenario):
         present += [witness] * (witness not in present)
         # No other machine can know what one has saved behind a cut.
         spoiled = self._spoil([one for one in informed if one != witness], older)
+        if any(world.disk_on[one].files for one in spoiled):
+            self._needed = noticed
         shards = world.config.shards
         new_shards = random.randint(2, 5) if random.randrange(6) == 0 else shards
         self.log(f"! the zone starts on {', '.join(present)}, with {new_shards} shards")
@@ -211,7 +214,7 @@ class Starts(Scenario):
         elif kind == 1:
             site = chr(ord("a") + world.sites.index(machine := random.choice(on)))
             self.log(f"! site {site} is cut off")
-            world.impair(f"cut {site} for {(span_ms + _OLDER_MS + 4_000) // 1_000}s")
+            world.impair(f"cut {site} for {(span_ms + 2 * _NOTICED_MS) // 1_000}s")
         elif kind == 2:  # noqa: PLR2004  # one of the kinds
             self.log(f"! the disk of {(machine := random.choice(on))} is full")
             world.disk_on[machine].full.update(world.processes)
@@ -328,7 +331,7 @@ class Starts(Scenario):
 
     def _is_done_without(self, user: UserId) -> bool:
         """Return whether a gateway that has clients has long been served without a write."""
-        if self._confirmed[user] > self.world.elapsed_ms - _DONE_WITHOUT_MS:
+        if self._age_ms(user) < _DONE_WITHOUT_MS:
             return False
         running = self._machines.running
         serving = {one.ticker for one in running if is_gateway(one.name) and one.gateway.ready}
@@ -337,6 +340,9 @@ class Starts(Scenario):
         )
         replicas = filter(None, (one.replica(self._shard_of(user)) for one in workers))
         return any(one.is_ready and self._lacks(one, user) for one in replicas)
+
+    def _age_ms(self, user: UserId) -> int:
+        return self.world.elapsed_ms - self._confirmed[user]
 
     def _copy_of(self, machine: NodeName) -> _Folder:
         return {name: one.copy() for name, one in self._machines.disk_on[machine].files.items()}
