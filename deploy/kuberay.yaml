@@ -3,7 +3,8 @@
 #
 # Each worker pod runs a node. For another, add a worker group and a volume claim, and raise
 # minAvailable. Each needs a host of its own.
-# To read metrics from another pod, open port 9479 in the network policy.
+# To read metrics from another pod, set metrics_host and metrics_token_file in presence.toml, and
+# open port 9479 in the network policy.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -175,6 +176,7 @@ spec:
             sources:
               - configMap: {name: presence}
               - secret: {name: presence, items: [{key: jwt.key, path: jwt.key}]}
+              - secret: {name: presence-keys, optional: true}
 ---
 # One eviction at a time. `maxUnavailable` would need an owner that Kubernetes can scale.
 apiVersion: policy/v1

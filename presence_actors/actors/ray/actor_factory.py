@@ -160,7 +160,11 @@ def machines(config: ClusterConfig, used: Collection[str] = ()) -> dict[str, Mac
     ]
     plain = [one for one in staying if config.machine_label or not one["Resources"].get("GPU")]
     suitable = {one["NodeManagerAddress"]: one["Labels"] for one in plain or staying}
-    scaled = [address for address, labels in suitable.items() if labels.get(_GROUP_LABEL)]
+    scaled = [
+        address
+        for address, labels in suitable.items()
+        if labels.get(_GROUP_LABEL) and _MACHINE_LABEL not in labels
+    ]
     wanted = _affordable(config, [*suitable], scaled, used)
     return {
         address: Machine(node, address in wanted, draining.get(node))
