@@ -27,7 +27,7 @@ from presence_actors.core.shared.triggers import (
     names_in,
     trigger_in,
 )
-from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
+from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, StoredRoll
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, FileTooNew
@@ -38,6 +38,7 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 from presence_actors.storage.tables import write_changes
+from tests.golden.peer_frames import CUSTODY
 from tests.golden.records import (
     ABSENCE,
     AT,
@@ -342,3 +343,22 @@ def test_looking_at_the_file_of_a_running_worker_leaves_its_log_alone(folder: Pa
                 attempt(folder / "closed.sqlite")
         worker.communicate(b"\n")
     assert worker.returncode == 0
+
+
+def test_a_roll_of_version_1_opens_for_ever(tmp_path: Path) -> None:
+    golden = shutil.copytree(ROOT / "tests/golden/roll-v1", tmp_path / "copy")
+    roll = StoredRoll([CUSTODY], {CUSTODY.keeper: 3})
+    assert tables.decode_roll((golden / "a.roll.json").read_bytes()) == roll
+    content = read_only(golden / "closed.sqlite")
+    assert (as_changes(content.shards), content.damage, content.roll) == (CHANGES, None, roll)
+
+
+def test_a_roll_leaves_the_version_alone_and_its_damage_is_found(tmp_path: Path) -> None:
+    with RecordFile(path := tmp_path / "file") as file:
+        for synced in (1, 2):
+            file.write(CHANGES, roll=StoredRoll([], {"a/w0/01": synced}))
+    with opened_to_read(path) as database:
+        assert tables.version_of(database, path) == 2
+    assert read_only(path).roll.keepers == {"a/w0/01": 2}
+    execute(path, "UPDATE roll SET crc = crc + 1")
+    assert read_only(path)[1:] == ("its roll is invalid", None)
