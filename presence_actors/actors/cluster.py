@@ -314,7 +314,12 @@ class Cluster:
             settings = replace(settings, ended=WallMs(0))
         if settings.config.backups:
             progress("the backups")
-        settings = recalled(settings, [self._folder.read_roll(), head.roll_of(self.config.zone)])
+        zone, noted = self.config.zone, self._folder.read_roll()
+        if not noted and head.has_no_records(zone):
+            noted = None  # A command with another state folder has stopped it.
+        settings = recalled(settings, [noted, head.roll_of(zone)])
+        if settings.data_folder is not None and head.has_no_records(zone):
+            head.forget_roll(zone)
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
         self._state = replace(self._state, generation=self._generation)
@@ -1102,7 +1107,7 @@ class Cluster:
         # Stop these first. Otherwise they would re-create the killed actors.
         actor_factory.end_actor(guardian.NAME, zone)
         if supervisor is not None:
-            timeout_s = 2 * _CALL_SECONDS + LAST_BACKUP_SECONDS * bool(self.config.backups)
+            timeout_s = _SUPERVISOR_SECONDS + LAST_BACKUP_SECONDS * bool(self.config.backups)
             self.missing_backup = "the supervisor did not answer" if self.config.backups else None
             with contextlib.suppress(RayError):
                 call: ray.ObjectRef[str | None] = supervisor.stop.remote()

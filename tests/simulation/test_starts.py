@@ -40,7 +40,7 @@ def test_no_start_shows_a_hidden_user(seed: int) -> None:
 def test_the_scenario_fails_a_rule_that_is_careless_or_never_opens(
     lacks, rule, monkeypatch
 ) -> None:
-    monkeypatch.setattr(Roll, "lacks_records", lambda roll, *_: lacks and roll.has_claims)
+    monkeypatch.setattr(Roll, "lacking", lambda roll, n, _: range(n * lacks * roll.has_claims))
     assert run_seed(1, Options(STARTS)).violation.invariant == rule
 
 

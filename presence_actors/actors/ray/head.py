@@ -18,6 +18,7 @@ __all__ = [
     "DirectoryRecord",
     "FailedRelease",
     "failed_release",
+    "forget_roll",
     "has_no_records",
     "is_wanted",
     "note_failed",
@@ -61,6 +62,11 @@ def note_roll(zone: str, encoded: bytes | None) -> None:
         actor_factory.store(_ROLL, zone, encoded or _NO_RECORDS)
     except RayError as error:
         raise Unavailable(what=str(error), where="Ray's head") from error
+
+
+def forget_roll(zone: str) -> None:
+    """Withdraw `has_no_records`, since a new run may get some."""
+    actor_factory.store(_ROLL, zone, None)
 
 
 def failed_release(zone: str) -> FailedRelease | None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -293,35 +292,29 @@ class Persistence:
             sends += self._receiver.take_questions(self._workers, now)
         sends = self._deliver_own(sends, now)
         if asking and not self._receiver.awaited(self._workers):
-            for replica in asking:
-                self._judge_files(replica, now)
-            if any(one.misses_a_file for one in asking):
-                self._receiver.ask_again(now)
+            self._judge_files(asking, now)
         return sends
 
-    def _judge_files(self, replica: ReplicaMachine, now: Now) -> None:
-        """Decide whether the files that all workers have handed over will do for a replica."""
-        reports = self._receiver.finished.values()
-        replica.awaits_handover = False
+    def _judge_files(self, replicas: list[ReplicaMachine], now: Now) -> None:
+        """Decide whether the files that all workers have handed over will do for these replicas."""
+        reports, roll = [*self._receiver.finished.values()], self.witnesses.roll
         found = [file for one in reports for file in one.found]
-        replica.misses_a_file = self.witnesses.roll.lacks_records(
-            replica.shard, self._shards, found
-        )
-        replica.progress.lacks_a_file = lacks_a_file(
-            replica.shard,
-            chain.from_iterable(one.files for one in reports),
-            shards=self._shards,
-            stopped_at=self._ended,
-            knobs=self._knobs,
-        )
-        has_files = any(one.files for one in reports) or any(one.whole for one in found)
-        is_known = self._may_be_new or has_files or self.witnesses.roll.has_claims
-        is_vouched_for = is_known and replica.shard in self._vouched
-        is_vouched_for |= any(one.is_restored for one in found)
-        is_all = not (self._receiver.is_partial or replica.misses_a_file)
-        if is_vouched_for and is_all and replica.lacks_records:
-            replica.note_records_complete()
-            self.writer.flush(now)  # Its vector tells a restarted worker so.
+        ends = [end for one in reports for end in one.files]
+        lacking = roll.lacking(self._shards, found)
+        is_known = self._may_be_new or ends or roll.has_claims or any(one.whole for one in found)
+        is_restored = any(one.is_restored for one in found)
+        for replica in replicas:
+            replica.awaits_handover, replica.misses_a_file = False, replica.shard in lacking
+            replica.progress.lacks_a_file = lacks_a_file(
+                replica.shard, ends, shards=self._shards, stopped_at=self._ended, knobs=self._knobs
+            )
+            is_vouched_for = is_restored or (is_known and replica.shard in self._vouched)
+            is_all = not (self._receiver.is_partial or replica.misses_a_file)
+            if is_vouched_for and is_all and replica.lacks_records:
+                replica.note_records_complete()
+                self.writer.flush(now)  # Its vector tells a restarted worker so.
+        if any(one.misses_a_file for one in replicas):
+            self._receiver.ask_again(now)
 
     def _deliver_own(self, sends: list[Send], now: Now) -> list[Send]:
         """Handle the messages to this worker itself, and return the others."""

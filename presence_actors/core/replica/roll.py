@@ -5,7 +5,7 @@ sets of keepers that have the writes which it has confirmed: usually itself and 
 The *roll* is the newest custody of each keeper. Every file has a copy. So do the state folder,
 Ray's head and the backups, which outlast the files but cannot speak for the last moments.
 
-A shard opens from files only if both of these hold (`Roll.lacks_records`):
+A shard opens from files only if both of these hold (`Roll.lacking`):
 
 * For each set in each claim, a file is there that descends from one of its keepers, and is no older
   than the roll knows it to be.
@@ -80,41 +80,50 @@ class Roll:
         ]
         return [claims, [(one.keeper, one.synced, one.witnesses, one.follows) for one in self]]
 
-    def lacks_records(self, shard: ShardId, shards: int, found: Sequence[FoundFile]) -> bool:
-        """Return whether a confirmed record of a shard may be in none of the files that were found.
+    def lacking(self, shards: int, found: Sequence[FoundFile]) -> set[ShardId]:
+        """Return the shards that may have a confirmed record which is in none of these files.
 
         Args:
-            shard: The shard.
             shards: The number of shards. If it has changed, each earlier shard may have had some.
             found: The files. With a restored backup among them, the operator has decided.
         """
-        if any(file.is_restored for file in found):
-            return False
-        files: dict[Keeper, list[FoundFile]] = {}
+        standing = [*self._standing()]
+        if not standing or any(file.is_restored for file in found):
+            return set()
+        whole: dict[Keeper, set[tuple[int, ShardId]]] = {}
         for file in found:
             for keeper, synced in file.keepers.items():
                 if keeper not in self._custodies or synced >= self._custodies[keeper].synced:
-                    files.setdefault(keeper, []).append(file)
-        standing, ended = [*self._standing()], self._ends().get((shards, shard), 0)
-        claims = [
-            (one, its, claim)
-            for one, its, claim in standing
-            if (its == shard if one.shards == shards else one.at > ended)
-        ]
-        for one, its, claim in claims:
-            for copies in claim.copies:
-                there = (file for keeper in copies for file in files.get(keeper, ()))
-                # A replica that has not served has confirmed only a part of its shard.
-                if not any(not claim.outlives or (one.shards, its) in f.whole for f in there):
-                    return True
-        present = {*files, *(one.keeper for one in self if one.follows in files)}
+                    whole.setdefault(keeper, set()).update(file.whole)
+        present = {*whole, *(one.keeper for one in self if one.follows in whole)}
+        is_witnessed = {
+            one.keeper: 2 * sum(map(present.isdisjoint, one.witnesses)) < len(one.witnesses)
+            for one in self
+        }
+        #: Whether all claims are met, by shard; and the newest one of other shards that is not.
+        is_met: dict[ShardId, bool] = {}
+        unmet_at = 0
+        for one, shard, claim in standing:
+            # A replica that has not served has confirmed only a part of its shard.
+            has_files = all(
+                any(
+                    k in whole and ((one.shards, shard) in whole[k] or not claim.outlives)
+                    for k in keepers
+                )
+                for keepers in claim.copies
+            )
+            if one.shards == shards:
+                is_met[shard] = is_met.get(shard, True) and has_files and is_witnessed[one.keeper]
+            elif not (has_files and is_witnessed[one.keeper]):
+                unmet_at = max(unmet_at, one.at)
         # A shard without a claim may have got one that we have not seen.
-        authors = [one for one, _, _ in claims or standing]
-        return any(
-            2 * sum(not present.isdisjoint(machine) for machine in one.witnesses)
-            <= len(one.witnesses)
-            for one in (authors if claims else sorted(authors, key=lambda one: one.at)[-1:])
-        )
+        newest, ends = max((one for one, _, _ in standing), key=lambda one: one.at), self._ends()
+        return {
+            shard
+            for shard in map(ShardId, range(shards))
+            if not is_met.get(shard, is_witnessed[newest.keeper])
+            or unmet_at > ends.get((shards, shard), 0)
+        }
 
     def _ends(self) -> dict[tuple[int, ShardId], int]:
         """Return for each shard the time up to which its claims have ended."""

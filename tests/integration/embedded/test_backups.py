@@ -1,8 +1,10 @@
 """One server knows which records it should find, and gets them back from its backups."""
 
+import re
 import shutil
 import threading
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -85,6 +87,8 @@ def test_while_the_home_hangs_only_confirmations_wait(start, home, monkeypatch) 
         ):
             kit.set_intent("ben", "invisible")
         assert is_hidden(server, "ben")
+        with urlopen(server.metrics_urls[0]) as metrics:  # noqa: S310  # the server's own
+            assert re.search(r'presence_trouble{.*kind="backups".*} 1', metrics.read().decode())
         answers.set()
         hide(server, "cat")
         assert not look(BackupHome(str(home), "a")).is_marked

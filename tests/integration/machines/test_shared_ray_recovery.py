@@ -129,7 +129,7 @@ def test_a_bucket_brings_every_record_back_after_all_machines_are_replaced(ray) 
         assert len(records.items() - found.items()) == 0
 
 
-def test_after_a_crash_the_backup_waits_for_the_operator(ray) -> None:
+def test_after_a_crash_the_backup_waits_for_the_operator_and_no_neighbour_pays(ray) -> None:
     old = ray.join(3)
     ray.prepare()
     ray.start()
@@ -140,10 +140,13 @@ def test_after_a_crash_the_backup_waits_for_the_operator(ray) -> None:
     ray.head.machine.power_off()
     ray.replace_head()
     new = ray.join(3)
+    ray.add().start_ray("RAY_NODE_TYPE_NAME=neighbours")  # As an autoscaler starts it.
     assert "the newest backup is of" in said(ray, DEPLOY, 1)
     ray.submit(*section("Keys and records"))
     ray.wait_until_on(new, within_s=60)
     assert "absent0" in ray.intents_in_backup()
+    time.sleep(45)
+    assert ray.runs_on(new)
 
 
 @contextlib.contextmanager

@@ -39,30 +39,30 @@ Y_ALONE = [custody("x", "xy", at=9_000), custody("y", "y"), custody("z")]
 )
 def test_a_shard_needs_its_newest_file_and_most_machines(roll, found, opens) -> None:
     for order in (roll, roll[::-1]):
-        assert Roll(order).lacks_records(0, 1, files(found)) != opens
+        assert bool(Roll(order).lacking(1, files(found))) != opens
 
 
 def test_an_older_file_is_neither_a_copy_nor_a_witness() -> None:
     roll, older = Roll(TOGETHER), files("x", synced=0)
-    assert roll.lacks_records(0, 1, [*older, *files("z")])
-    assert roll.lacks_records(0, 1, [*older, *files("y")])
-    assert not roll.lacks_records(0, 1, [*older, *files("yz")])
+    assert roll.lacking(1, [*older, *files("z")])
+    assert roll.lacking(1, [*older, *files("y")])
+    assert not roll.lacking(1, [*older, *files("yz")])
 
 
 def test_a_file_without_the_whole_shard_is_only_a_witness() -> None:
     damaged = [FoundFile({"x": 1}, [])]
-    assert Roll(TOGETHER).lacks_records(0, 1, [*damaged, *files("z")])
-    assert not Roll(TOGETHER).lacks_records(0, 1, [*damaged, *files("y")])
+    assert Roll(TOGETHER).lacking(1, [*damaged, *files("z")])
+    assert not Roll(TOGETHER).lacking(1, [*damaged, *files("y")])
 
 
 def test_a_keeper_that_could_never_save_is_known_by_its_predecessor() -> None:
     roll = Roll([custody("x", "x"), custody("y", follows="w")])
-    assert not roll.lacks_records(0, 1, files("xw"))
+    assert not roll.lacking(1, files("xw"))
 
 
 def test_a_replica_that_has_not_served_ends_no_claim() -> None:
     roll = Roll([custody("y", "y"), custody("x", "x", at=99_000, outlives=0)])
-    assert roll.lacks_records(0, 1, files("xz"))
+    assert roll.lacking(1, files("xz"))
 
 
 def test_other_shards_need_all_earlier_ones_until_each_has_served() -> None:
@@ -70,10 +70,10 @@ def test_other_shards_need_all_earlier_ones_until_each_has_served() -> None:
     del half.claims[1]
     roll = Roll([*Y_ALONE, half])
     found = [*files("x"), *files("z", shards=2)]
-    assert [roll.lacks_records(shard, 2, found) for shard in (0, 1)] == [False, True]
+    assert roll.lacking(2, found) == {1}
     roll.merge([custody("z", "z", at=21_000, shards=2, witnesses=(("z",),))])
-    assert (roll.prune(), roll.lacks_records(1, 2, found)) == ({"z"}, False)
+    assert (roll.prune(), roll.lacking(2, found)) == ({"z"}, set())
 
 
 def test_a_restored_backup_is_the_operators_word() -> None:
-    assert not Roll(Y_ALONE).lacks_records(0, 1, [FoundFile({}, [], is_restored=True)])
+    assert not Roll(Y_ALONE).lacking(1, [FoundFile({}, [], is_restored=True)])
