@@ -112,7 +112,7 @@ class Errands:
         """End an actor that nobody hears while its machine works. A cut would silence both."""
         settings, supervision = self._settings, self._supervision
         probe = partial(actor_factory.run_on, settings=settings, timeout_s=_PROBE_SECONDS)
-        await in_thread(probe, ray_node, os.getpid)
+        await in_thread(probe, ray_node, os.getenv, "HOME")
         workers = [one for one in supervision.describe() if one.role == "worker"]
         calls = (self._ask(seat_of(one.name), "answer_lease", one.node, None) for one in workers)
         answers = [*filter(None, await asyncio.gather(*calls))]

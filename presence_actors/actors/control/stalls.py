@@ -23,21 +23,22 @@ def silent_nodes(
     supervision: Supervision, machines: Mapping[str, Machine], now: Instant
 ) -> dict[str, str]:
     """Return the actors that have long been silent on a live machine, each with its Ray node."""
-    return {
-        one.actor: one.ray_node
-        for one in supervision.describe()
-        if one.host in machines and machines[one.host].ray_node == one.ray_node
-        if (supervision.silent_ms(one.actor, now) or 0) >= _HUNG_MS
-    }
+    directory, found = supervision.directory, {}
+    for actor, seats in supervision.actors.items():
+        at = directory.machine_of(seats[-1].node_name) or ""
+        is_live = at in machines and machines[at].ray_node == directory.ray_nodes.get(at)
+        if is_live and (supervision.silent_ms(actor, now) or 0) >= _HUNG_MS:
+            found[actor] = machines[at].ray_node
+    return found
 
 
 def unheard(actor: str, supervision: Supervision, answers: Sequence[LeaseAnswer]) -> bool:
     """Return whether the other workers miss a node too. Otherwise only Ray's calls fail."""
-    nodes = [one.node for one in supervision.describe() if one.actor == actor]
+    names = {seat.node_name for seat in supervision.actors.get(actor, ())}
     spans = [
-        span_ms
+        one.testimony.unheard_ms.get(gateway.node, one.testimony.runs_ms)
+        for gateway in supervision.directory.gateways
         for one in answers
-        for node, span_ms in (one.testimony.unheard_ms.items() if one.testimony else ())
-        if node in nodes
+        if gateway.name in names and one.testimony
     ]
     return bool(spans) and min(spans) >= _HUNG_MS

@@ -187,7 +187,8 @@ class Crowd(App):
             "shown while invisible": shown & self._hidden,
             "leaks": self._leaks,
         }
-        assert not {what: (len(who), min(who)) for what, who in wronged.items() if who}
+        found = {what: (len(who), sorted(who)[:5]) for what, who in wronged.items() if who}
+        assert not found, found
 
     async def _check(self) -> None:
         self._assert_nobody_is_wronged()
