@@ -328,12 +328,7 @@ class Cluster:
         if settings.data_folder is not None:
             with connection.translated(f"a machine of cluster {self.config.zone}"):
                 folder = Path(settings.data_folder)
-                # Asked in Ray's own environment, since these machines may lack ours.
-                unwanted = [
-                    one
-                    for one in actor_factory.all_machines()
-                    if one not in machines and actor_factory.run_on(one, os.path.isdir, folder)
-                ]
+                unwanted = machine_tasks.others_with(folder, machines)
                 run_on = partial(actor_factory.run_on, settings=settings)
                 machine_tasks.collect_files(folder, self.config, machines, run_on, unwanted)
                 if self._state.local_ray is None:

@@ -11,6 +11,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import compress
 from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final
@@ -216,13 +218,16 @@ def answering_machines(label: str) -> list[str]:
     A restarted head lists its earlier nodes as alive until their health checks fail. This waits
     for that, also where a new node already has the same address.
     """
-    answering = set()
-    for node in _nodes():
-        if _is_usable(node, label):
-            with contextlib.suppress(RayError):
-                run_on(node["NodeID"], lambda: None)
-                answering.add(node["NodeManagerAddress"])
-    return sorted(answering)
+
+    def answers(node: dict[str, Any]) -> bool:
+        with contextlib.suppress(RayError):
+            return bool(run_on(node["NodeID"], lambda: True))
+        return False
+
+    nodes = [one for one in _nodes() if _is_usable(one, label)]
+    with ThreadPoolExecutor(len(nodes) or 1) as threads:
+        answering = compress(nodes, threads.map(answers, nodes))
+        return sorted({one["NodeManagerAddress"] for one in answering})
 
 
 def stopped_machines(ray_nodes: Mapping[str, str]) -> list[str]:

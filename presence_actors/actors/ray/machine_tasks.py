@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import compress
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -29,6 +30,7 @@ __all__ = [
     "has_served",
     "is_ray_exposed",
     "move_file",
+    "others_with",
     "require_machines",
     "uses_of",
 ]
@@ -67,6 +69,15 @@ def has_served(settings: Settings, machines: Iterable[str]) -> bool:
 
     with connection.translated(f"a machine of cluster {config.zone}"), ThreadPoolExecutor() as pool:
         return any(pool.map(ask, machines))
+
+
+def others_with(folder: Path, machines: Collection[str]) -> list[str]:
+    """Return the other Ray nodes that have a folder, such as a head on which a job has restored."""
+    others = [one for one in actor_factory.all_machines() if one not in machines]
+    with ThreadPoolExecutor(len(others) or 1) as threads:
+        # Not in the release's environment, which these machines may lack.
+        found = threads.map(lambda one: actor_factory.run_on(one, os.path.isdir, folder), others)
+        return [*compress(others, found)]
 
 
 class RunOn(Protocol):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from presence_actors.lab.experiments.real.network import HOME
 from tests.integration.machines.crowd import Crowd
 from tests.integration.machines.shared_ray import (
     SharedRay,
@@ -23,6 +24,7 @@ from tests.integration.machines.shared_ray import (
 pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(1_800)]
 
 DEPLOY = "deploy --config presence.toml"
+DATA = ".local/state/presence-actors/a/data"
 RECORDS, OUTAGE_S = 1_000_000, 300
 BREAK = (
     "sed -i 's/self._settings = settings$/raise RuntimeError(1)/' presence_actors/actors/node.py"
@@ -147,6 +149,15 @@ def test_after_a_crash_the_backup_waits_for_the_operator_and_no_neighbour_pays(r
     assert "absent0" in ray.intents_in_backup()
     time.sleep(45)
     assert ray.runs_on(new)
+
+    # A job runs on the head, which has no node.
+    ray.submit(*section("Stop"), "sed -i /^backups/d presence.toml")
+    for host in new:
+        host.shell("rm -r .local/state")
+    said(ray, f"restore {HOME}/ray/backup.sqlite --data {HOME}/ray/{DATA}", 0)
+    said(ray, DEPLOY, 0)
+    assert "absent0" in ray.intents_in_backup()
+    assert "in a job's folder" in said(ray, "backup lost.sqlite --address auto", 1)
 
 
 @contextlib.contextmanager
