@@ -295,11 +295,12 @@ class Cluster:
         if self._relies_on_exposed_ray(settings):
             raise UsageError(change_rules.EXPOSED_RAY)
         machine_tasks.require_machines(self.config)
-        settings = replace(settings, release=this_release())
+        settings = self._recalled(replace(settings, release=this_release()), progress)
+        unfit: list[str] = []
         if self._state.local_ray is None:
             progress("the release on each machine")
             with connection.translated(f"a machine of cluster {self.config.zone}"):
-                settings, fit = machine_checks.prepare_start(settings)
+                settings, fit, unfit = machine_checks.prepare_start(settings)
             settings = replace(settings, order=Order(machines=tuple(fit.values())))
         else:
             fit = actor_factory.wanted_machines(self.config)
@@ -310,16 +311,10 @@ class Cluster:
         # A new head, or a job on Kubernetes, has no state folder that knows of the last run.
         # Without a wait, the users of that run would be certainly offline before they can return.
         is_unknown = settings.ended is None and self._state.local_ray is None
-        if is_unknown and machine_tasks.has_served(settings, machines):
+        if is_unknown and (
+            settings.remembered.roll or machine_tasks.has_served(settings, machines)
+        ):
             settings = replace(settings, ended=WallMs(0))
-        if settings.config.backups:
-            progress("the backups")
-        zone, noted = self.config.zone, self._folder.read_roll()
-        if not noted and head.has_no_records(zone):
-            noted = None  # A command with another state folder has stopped it.
-        settings = recalled(settings, [noted, head.roll_of(zone)])
-        if settings.data_folder is not None and head.has_no_records(zone):
-            head.forget_roll(zone)
         self._generation = generation_of(settings)
         settings = replace(settings, generation=self._generation)
         self._state = replace(self._state, generation=self._generation)
@@ -328,7 +323,7 @@ class Cluster:
         if settings.data_folder is not None:
             with connection.translated(f"a machine of cluster {self.config.zone}"):
                 folder = Path(settings.data_folder)
-                unwanted = machine_tasks.others_with(folder, machines)
+                unwanted = machine_tasks.others_with(folder, [*machines, *unfit])
                 run_on = partial(actor_factory.run_on, settings=settings)
                 machine_tasks.collect_files(folder, self.config, machines, run_on, unwanted)
                 if self._state.local_ray is None:
@@ -339,6 +334,15 @@ class Cluster:
         with contextlib.suppress(ValueError):
             _create_supervisor(settings)
         self._guard(settings)
+
+    def _recalled(self, settings: Settings, progress: Progress) -> Settings:
+        zone, noted = self.config.zone, self._folder.read_roll()
+        if settings.data_folder is not None and head.has_no_records(zone):
+            noted = noted or None  # A command with another state folder may have stopped it.
+            head.forget_roll(zone)
+        if settings.config.backups:
+            progress("the backups")
+        return recalled(settings, [noted, head.roll_of(zone)])
 
     def _guard(self, settings: Settings) -> None:
         if settings.release.is_shipped:

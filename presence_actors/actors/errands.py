@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import os
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final
@@ -27,6 +28,8 @@ _log = logging.getLogger(__name__)
 
 _PROBE_SECONDS: Final = 10.0
 _AGAIN_SECONDS: Final = 5.0
+#: So many processes in a row may die on a machine before they have answered.
+_DEATHS_MAX: Final = 3
 
 
 class Errands:
@@ -56,6 +59,7 @@ class Errands:
         self._ask, self._residents = ask, residents
         #: {actor that has not answered since its creation: its machine, and when that was}.
         self._starting: dict[str, tuple[str, Instant]] = {}
+        self._deaths: Counter[str] = Counter()
         self._listed: Mapping[str, Machine] = {}
         #: The Ray nodes whose folders have been emptied.
         self._collected: set[str] = set()
@@ -69,10 +73,18 @@ class Errands:
     def note_started(self, actor: str) -> None:
         """Record that an actor has answered, or is no longer to."""
         self._starting.pop(actor, None)
+        self._deaths.pop(actor, None)
+
+    def note_gone(self, actor: str, now: Instant) -> None:
+        """Record that an actor has died."""
+        self._deaths[actor] += actor in self._starting
+        if self._deaths[actor] >= _DEATHS_MAX:
+            self.note_failed(actor, f"{actor} keeps dying as it starts; is the disk full?", now)
 
     def note_failed(self, actor: str, reason: str, now: Instant) -> None:
         """Blame the machine of an actor that did not start, unless its release is on trial."""
-        machine, _ = self._starting.pop(actor, ("", now))
+        machine, _ = self._starting.get(actor, ("", now))
+        self.note_started(actor)
         if machine in self._listed and not self._supervision.runs(self._settings.fallback):
             self._machines.avoid(machine, self._listed[machine].ray_node, reason, now)
 

@@ -521,6 +521,7 @@ class SupervisorActor:
                     self._supervision.fail(seat, reason, now, generation=self._settings.generation)
             else:
                 _log.warning("ActorGone name=%s", name)
+                self._errands.note_gone(name, now)
             self._supervision.adopted.discard(name)
         else:
             return True

@@ -7,6 +7,7 @@ each machine, or Ray's own environment has it.
 import json
 import logging
 import os
+import shutil
 import sys
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -105,11 +106,12 @@ def for_this_release(settings: Settings) -> Settings:
     return replace(settings, environment=text, has_own_environment=has_own)
 
 
-def prepare_start(settings: Settings) -> tuple[Settings, dict[str, str]]:
-    """Return the settings for a new cluster, and {address: Ray node} of its machines.
+def prepare_start(settings: Settings) -> tuple[Settings, dict[str, str], list[str]]:
+    """Return the settings for a new cluster, {address: Ray node} of its machines, and unfit nodes.
 
     Raises:
-        PresenceError: No machine will do, or one that will not has the data folder.
+        PresenceError: No machine will do, or one that will not has the data folder, and no roll
+            is known that would miss its records.
     """
     settings, machines = for_this_release(settings), actor_factory.wanted_machines(settings.config)
     found: dict[str, str] | None = None
@@ -121,13 +123,14 @@ def prepare_start(settings: Settings) -> tuple[Settings, dict[str, str]]:
         if not found:
             break
     for address, hindrance in (found := found or {}).items():
-        folder = settings.data_folder
+        folder = None if settings.remembered.roll else settings.data_folder
         # A start without its records would show invisible users.
         if len(found) == len(machines) or (
             folder and actor_factory.run_on(machines[address], os.path.isdir, folder)
         ):
             raise UsageError(f"no node can start on machine {address}: {hindrance}", remedy=_REMEDY)
-    return settings, {at: node for at, node in machines.items() if at not in found}
+    fit = {at: node for at, node in machines.items() if at not in found}
+    return settings, fit, [machines[at] for at in found]
 
 
 def require_ready(settings: Settings, machines: Mapping[str, str]) -> None:
@@ -183,6 +186,9 @@ def hindrance_here(encoded: bytes, *, is_vacant: bool) -> str:
     # A folder that exists may have records, which a node can read even if it cannot save.
     folder = Path(settings.data_folder or "/")
     nearest = next(filter(os.path.exists, (folder, *folder.parents)))
+    # Ray cannot start a process without room for its log.
+    if not shutil.disk_usage(temporary := context.temporary_folder()).free:
+        return f"the disk with {temporary} is full"
     try:
         require_usable_machine(settings.config)
     except PresenceError as error:

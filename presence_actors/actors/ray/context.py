@@ -28,6 +28,11 @@ def job_environment() -> dict[str, Any]:
     return dict(ray.get_runtime_context().runtime_env)
 
 
+def temporary_folder() -> str:
+    """Return where this machine's Ray keeps its logs."""
+    return str(ray.get_runtime_context().get_temp_dir())
+
+
 def show_state(kind: str, state: str) -> None:
     """Set this process's title, which Ray's dashboard shows. Each call of an actor resets it.
 

@@ -13,6 +13,7 @@ import pytest
 from presence_actors.lab.experiments.real.network import HOME
 from tests.integration.machines.crowd import Crowd
 from tests.integration.machines.shared_ray import (
+    RayHost,
     SharedRay,
     report,
     seconds_since,
@@ -49,6 +50,10 @@ def said(ray: SharedRay, words: str, status: int) -> str:
     report(f"`presence {words}`: {' | '.join(dict.fromkeys(lines))[:900]}")
     assert done.returncode == status, text
     return text
+
+
+def has_left(ray: SharedRay, host: RayHost) -> bool:
+    return host not in (one.host for one in ray.actors().values())
 
 
 def kill(ray: SharedRay, name: str) -> None:
@@ -203,9 +208,7 @@ def test_a_broken_release_stays_contained_and_the_next_goes_in(ray) -> None:
         drained = machines.pop()
         with sending(ray, crowd) as outcomes:
             ray.drain([drained], 120)
-            within(
-                100, lambda: drained not in (a.host for a in ray.actors().values()), "it's empty"
-            )
+            within(100, lambda: has_left(ray, drained), "it's empty")
             time.sleep(10)
         report(
             f"during the drain, {len([*filter(None, outcomes)])} of {len(outcomes)} sends failed"
@@ -248,10 +251,11 @@ def test_a_full_disk_a_killed_node_and_a_drain_close_no_shard(ray) -> None:
         (name,) = (name for name, one in ray.nodes().items() if one.host is full)
         began = time.monotonic()
         kill(ray, name)
-        report(f"{name} runs on {ray.nodes()[name].host.machine.name} after {seconds_since(began)}")
+        within(120, lambda: len(ray.nodes()) == 3 and has_left(ray, full), "it runs elsewhere")
+        report(f"{name} runs again after {seconds_since(began)}")
         crowd.check()
         ray.drain([drained], 120)
-        within(120, lambda: drained not in (a.host for a in ray.actors().values()), "it is empty")
+        within(120, lambda: has_left(ray, drained), "it is empty")
         drained.machine.power_off()
         crowd.check()
         status = said(ray, "status --address auto", 1)
