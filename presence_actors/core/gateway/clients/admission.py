@@ -57,6 +57,8 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["Admission"]
 
+_CLOSED = "the service lacks the records that say whether this token is revoked; try again"
+
 
 class Admission:
     """Binds connections to sessions, and renews their tokens."""
@@ -122,6 +124,11 @@ class Admission:
             # Send no `err` first: clients would retry after it.
             gateway.registry.history.note_refusal(identity, Cause.REFUSED, OTHER_USER)
             self._connections.close(connection.id, CloseCode.KICKED, OTHER_USER)
+            return
+        if not hello.session and gateway.revocations.are_closed(identity):
+            # A session that resumes is held instead. Otherwise its user would seem to have left.
+            gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _CLOSED)
+            self._connections.close(connection.id, CloseCode.BUSY, "a shard is closed")
             return
         session = self._start_or_resume(identity, hello, status)
         if session is None:
