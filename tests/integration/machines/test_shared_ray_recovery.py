@@ -45,7 +45,7 @@ def said(ray: SharedRay, words: str, status: int) -> str:
     done = ray.presence(words)
     text = " ".join((done.stdout + done.stderr).split())
     lines = re.findall(
-        r"(?m)^(?:presence:|trouble:|cluster a|wrote|restored|opened).*", done.stdout
+        r"(?m)^(?:presence:|note:|trouble:|cluster a|wrote|restored|opened).*", done.stdout
     )
     report(f"`presence {words}`: {' | '.join(dict.fromkeys(lines))[:900]}")
     assert done.returncode == status, text
@@ -259,7 +259,8 @@ def test_a_full_disk_a_killed_node_and_a_drain_close_no_shard(ray) -> None:
         drained.machine.power_off()
         crowd.check()
         status = said(ray, "status --address auto", 1)
-        assert ("lack their records" in status, full.address in status) == (False, True)
+        assert "lack their records" not in status
+        assert f"machine {full.address} gets no node" in status
 
 
 @pytest.mark.parametrize("ray", [True], indirect=True, ids=["redis"])
