@@ -163,7 +163,7 @@ def test_nodes_are_set_apart_and_joined_again(cluster: Cluster, crowd: Crowd) ->
 
 
 @pytest.mark.long
-def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
+def test_a_release_that_cannot_start_is_taken_back(
     cluster: Cluster, crowd: Crowd, states: Path, tmp_path: Path
 ) -> None:
     before = processes(cluster)
@@ -179,16 +179,11 @@ def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
     module.write_text(source)
     result = broken.run("restart", "--rolling")
     assert result.returncode == 1
-    assert "halted: a/w0 cannot start: RuntimeError: a bad build" in result.stderr
-    assert cluster.change().is_halted
-    assert crowd.check() <= 1
-    with pytest.raises(PresenceError, match="another command has replaced this change"):
-        cluster.wait_changed()
-
-    cluster.restart(over_ms=OVER_MS, timeout_s=WITHIN_S)
+    assert "(a/w0 cannot start: RuntimeError: a bad build), so 0." in result.stderr
+    assert cluster.change() is None
     after = processes(cluster)
     assert [after[name] == before[name] for name in ("node-0", "node-1")] == [False, True]
-    assert crowd.check() == 0
+    assert crowd.check() <= 1
 
 
 @pytest.mark.long

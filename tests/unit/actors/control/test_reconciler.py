@@ -1,5 +1,6 @@
 """What the supervisor makes of its actors' reports during a change. Uses no Ray."""
 
+import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.control.reconciler import (
@@ -9,11 +10,20 @@ from presence_actors.actors.control.reconciler import (
     START_ERROR_MS,
     Reconciler,
 )
+from presence_actors.actors.control.stalls import unheard
+from presence_actors.actors.control.succession import Succession
 from presence_actors.actors.control.supervision import Supervision
-from presence_actors.actors.directory import Description, Inspection, Machine, actors_of
-from presence_actors.actors.settings import Secret, Settings
+from presence_actors.actors.directory import (
+    Description,
+    Inspection,
+    LeaseAnswer,
+    Machine,
+    actors_of,
+)
+from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.core.rollout import Drain, Rest, Start, Stop, Undrain, Wait
+from presence_actors.core.shared import doubt_lease
 from presence_actors.core.shared.placement import Progress
 from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.links.connection import LinkInfo
@@ -232,3 +242,30 @@ def test_an_actor_leaves_a_lost_machine_on_evidence_and_returns_to_one_that_is_b
     assert place("node-1", rest | {"y": Machine("rebooted")}, []) == "y"
     stage.supervision.remove_machine("y", 1)
     assert place("node-1", rest | {"new": Machine("")}, []) == "new"
+
+
+@pytest.mark.parametrize(("earlier", "goes_back"), [("old", True), ("older", False)])
+def test_a_release_is_taken_back_only_while_the_one_before_still_runs(earlier, goes_back) -> None:
+    stage = Stage()
+    stage.order("new")
+    fallback = Settings(config=CONFIG, link_secret=Secret(b"s"), generation=earlier)
+    settings = replace(fallback, generation="new", fallback=fallback, order=Order(number=4))
+    succession = Succession(settings, stage.supervision, 0)
+    stage.restart_first_node("new").trouble = "a bad build"
+    stage.round()
+    assert succession.fallback() is None
+    stage.round(START_ERROR_MS)
+    assert succession.fallback() == (
+        replace(fallback, order=Order(number=5)) if goes_back else None
+    )
+
+
+def test_a_node_hangs_only_if_its_peers_miss_it_too() -> None:
+    stage = Stage()
+
+    def hangs(unheard_ms: int) -> bool:
+        answer = LeaseAnswer("y", doubt_lease.Testimony(99_000, {"a/g0/1": unheard_ms}))
+        return unheard("node-0", stage.supervision, [answer])
+
+    assert (hangs(500), hangs(20_000)) == (False, True)
+    assert not unheard("node-0", stage.supervision, [])

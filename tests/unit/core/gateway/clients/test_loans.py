@@ -1,11 +1,16 @@
 """A gateway that has never reached a shard gets its revocations from one that has."""
 
+import pytest
+from msgspec.structs import replace
+
 from presence_actors.core.commands import Revoke
 from presence_actors.core.effects import Send
 from presence_actors.core.events import MessagesReceived
 from presence_actors.core.messages import Loan
+from presence_actors.core.vocabulary import Welcome
 from tests.unit.core.builders import G0, G1, SHARD, W0, at
-from tests.unit.core.gateway.access_stage import AccessStage
+from tests.unit.core.gateway.access_stage import AccessStage, token
+from tests.unit.core.gateway.gateway_stage import NOT_READY, told
 
 REQUEST = Loan(G0, "a/g1", SHARD)
 
@@ -51,3 +56,13 @@ def test_the_last_answer_to_another_gateway_completes_no_loan():
     borrower = AccessStage(ready=False)
     answers(borrower, Loan(G1, "a/g1", SHARD, is_answer=True))
     assert not borrower.machine._gateway.revocations.has_all_of(SHARD)
+
+
+@pytest.mark.parametrize(("session", "is_welcome"), [("", False), ("s1", True)])
+def test_a_closed_shard_refuses_a_new_session_and_holds_one_that_resumes(session, is_welcome):
+    stage = AccessStage(ready=False)
+    health = stage.machine._gateway.upstreams.by_shard[SHARD].health
+    health.reach = replace(NOT_READY, members=("a/w0",), awaits_records=True)
+    connection = stage.opens(token("ann"), session)
+    (answer, *_) = told(stage.last, connection)
+    assert isinstance(answer, Welcome) if is_welcome else answer.code == "unavailable"
