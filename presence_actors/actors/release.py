@@ -128,11 +128,14 @@ def is_temporary(path: str) -> bool:
 
 
 def keep_installed() -> None:
-    """Lock what Ray has installed for this process, so that the system's cleaner spares it."""
+    """Lock the folder of Ray's session, so that the system's cleaner spares it.
+
+    It has the installed code, and the folder of logs, without which Ray starts no process.
+    """
     for folder in Path(this_release().folder).parents:
         if folder.name == _RAY_RESOURCES:
             with contextlib.suppress(OSError):
-                fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+                fcntl.flock(os.open(folder.parent, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def require_wheel_installed(environment: Mapping[str, Any]) -> None:

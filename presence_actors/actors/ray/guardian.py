@@ -51,7 +51,7 @@ class Guardian:
         self._namespace = namespace
         private: Any = ray._private  # noqa: SLF001
         with contextlib.suppress(AttributeError, OSError):
-            folder = private.worker.global_worker.node.get_runtime_env_dir_path()
+            folder = private.worker.global_worker.node.get_session_dir_path()
             fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
         threading.Thread(target=self._watch, daemon=True).start()
 
