@@ -23,7 +23,7 @@ class Installation:
         self.project = project
         venv.create(folder, symlinks=True)
         self._python, self._importers = folder / "bin/python", folder / "importers"
-        packages = next(folder.glob("lib/*/site-packages"))
+        self.packages = packages = next(folder.glob("lib/*/site-packages"))
         (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
         shutil.unpack_archive(build(project, folder), packages, "zip")
         # The only change to the code: each process that imports it leaves its id.

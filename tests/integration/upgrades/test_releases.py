@@ -217,6 +217,24 @@ def test_an_upgrade_is_taken_back_and_the_files_then_open_in_this_release(old, n
 
 
 @pytest.mark.long
+def test_an_upgrade_that_fails_with_open_files_returns_to_0_5(old, new, home, capfd) -> None:
+    broken = Installation(ROOT, home / "broken")
+    with (broken.packages / "presence_actors/actors/seats/gateway.py").open("a") as file:
+        file.write("async def fail(_):\n await asyncio.sleep(3); raise RuntimeError('bad')\n")
+        file.write("import asyncio; HostedGateway.start = fail\n")
+    urls = up(old, home)
+    store_intents(urls)
+    with Crowd(urls, KEY).running() as crowd:
+        assert "so 0.5.0" in refusal(broken, home, UPGRADE, capfd)
+        assert (old.actors(), broken.actors()) == (ACTORS, [])
+        assert crowd.check() <= 1
+        assert_intents_apply(urls)
+        new.run(home, UPGRADE)
+        assert (old.actors(), new.actors()) == ([], ACTORS)
+        assert_intents_apply(urls)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(("start", "choice"), [("--closed", ""), ("", "--closed")])
 def test_a_cluster_that_was_or_gets_closed_stays_so_also_back_in_0_5(old, new, home, start, choice):
     urls = up(old, home, start)
