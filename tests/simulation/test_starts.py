@@ -1,12 +1,15 @@
 """Starts on any machines, and the witnesses that make them safe."""
 
 import pytest
+from msgspec.structs import replace
 
 from presence_actors.core.commands import Choose
 from presence_actors.core.effects import Save
+from presence_actors.core.messages import Memory
 from presence_actors.core.replica.roll import Roll
 from presence_actors.core.vocabulary import Intent
 from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.plan import is_gateway
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.plans import plan_of
 from presence_actors.lab.sim.run import run_seed
@@ -15,8 +18,9 @@ from presence_actors.lab.sim.starts import STARTS, Restartable
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
-def started(nodes: int) -> Restartable:
-    world = Restartable(plan_of(nodes=nodes).config())
+def started(nodes: int, **knobs: int) -> Restartable:
+    config = plan_of(nodes=nodes).config()
+    world = Restartable(replace(config, knobs=replace(config.knobs, **knobs)))
     world.run(3_000)
     assert confirms(world, "a/g0", "first")
     world.run(5_000)
@@ -53,6 +57,29 @@ def test_a_replica_confirms_alone_only_with_half_of_the_machines(nodes, lost, is
         world.power_off(machine)
     world.run(4_000)
     assert {confirms(world, "a/g0", f"user{number}") for number in range(3)} == {is_confirmed}
+
+
+@pytest.mark.parametrize("opener", ["machines", "operator"])
+def test_clients_get_their_time_to_return_from_when_the_shards_open(opener) -> None:
+    def verdicts() -> set[Memory]:
+        workers = (one.worker for one in world.running if not is_gateway(one.name))
+        replicas = (one.replica(shard) for one in workers for shard in range(world.config.shards))
+        return {one._context.reach.memory for one in replicas if one is not None and one.is_ready}
+
+    world = started(3, unreachable_ms_max=120_000)
+    for machine in world.sites:
+        world.power_off(machine)
+    world.start_on(world.sites[:1], shards=world.config.shards)
+    world.run(240_000)  # Beyond the limit of all waits.
+    assert not verdicts()
+    if opener == "operator":
+        world.open_shards()
+    else:
+        for machine in world.sites[1:]:
+            world.join(machine)
+    assert world.run_until(verdicts, 60_000)
+    assert not world.run_until(lambda: Memory.WHOLE in verdicts(), 70_000)
+    assert world.run_until(lambda: verdicts() == {Memory.WHOLE}, 30_000)
 
 
 def test_an_idle_zone_syncs_no_disk(monkeypatch) -> None:

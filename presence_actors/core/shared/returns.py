@@ -19,8 +19,9 @@ unless her `Trace` shows that she was not there.
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
 
 * A client that was *turned away* may have her session at any gateway, so the whole zone waits.
-* A gateway that is *closed*, because it is starved or has lapsed, waits for its own sessions. The
-  replicas wait only while no gateway is open. Otherwise one sick machine would hold up its zone.
+* A gateway that is *closed*, because it is starved, has lapsed or lacks the records, waits for its
+  own sessions. The replicas wait only while no gateway is open. Otherwise one sick machine would
+  hold up its zone.
 
 No gateway repeats what it was told, so an echo prolongs nothing. Times travel as ages, so a wrong
 wall clock shortens no wait.
@@ -370,7 +371,7 @@ class ShardMemory:
         self._started = started
         #: Since when this replica, or one that has filled it, has had all sessions.
         self._began = started if is_first else sys.maxsize
-        self._forgot_at = LONG_AGO
+        self._forgot_at = self._unready_at = LONG_AGO
         self.verdict = self._state = Memory.NEW if is_first else Memory.LACKING
         self.update(now, News(LONG_AGO), is_ready=False)
 
@@ -422,10 +423,15 @@ class ShardMemory:
         returns, is_lacking = self._returns, self._state is Memory.LACKING
         if is_ready:
             self._began = min(self._began, now.instant)
+        else:
+            self._unready_at = now.instant
         lost_at = returns.zone_began
         if is_lacking:
             lost_at = max(min(returns.last_loss(self._started, now), self._began), self._forgot_at)
         due = returns.due(lost_at, returns.restart_ms, now)
+        if lost_at > LONG_AGO:
+            # The time for which it was closed does not count towards the limit of the wait.
+            due = max(due, returns.due(self._unready_at, 0, now))
         if is_ready and news.heard_at >= due:
             self._state = Memory.WHOLE
         if now.instant >= due or self.is_settled:

@@ -23,6 +23,7 @@ from presence_actors.actors.control.sizes import sized_for
 from presence_actors.core.commands import Choose, ReadIntent
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.ids import NodeName, ShardId, UserId, ZoneId, user_topic
+from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.shared.placement import members_of, shard_of
@@ -69,7 +70,7 @@ class Restartable(Machines):
 
     def start_on(self, present: Sequence[NodeName], *, shards: int) -> None:
         """Boot these machines while all are off, and start the zone there as `presence up` does."""
-        self._present, self._next_place = present, None
+        self._present, self._next_place, self.ended = present, None, WallMs(0)
         self.off = [one for one in self.sites if one not in present]
         self.absent = self.off.copy()
         config = replace(self.config, shards=shards)

@@ -212,6 +212,13 @@ class ZoneHealth:
         return [one.health for one in self._upstreams if not one.health.reach.awaits_records]
 
     @property
+    def awaits_records(self) -> bool:
+        """Whether a balancer sends no clients while shards are closed."""
+        return any(one.health.reach.awaits_records for one in self._upstreams) and bool(
+            self.unready
+        )
+
+    @property
     def uncertain_share(self) -> float:
         """The share of shards whose absent users get a marked `offline`, or `unknown`."""
         if self.mark.since is not None:

@@ -199,6 +199,7 @@ def new_machine(
     first: bool,
     now: Now,
     has_disk: bool = False,
+    ended: WallMs | None = None,
 ) -> WorkerMachine | GatewayMachine:
     """Create the worker or gateway machine of a new incarnation, depending on its name."""
     if is_worker(name_of(node)):
@@ -212,6 +213,7 @@ def new_machine(
             now=now,
             speaks=bool(config.webhook),
             has_disk=has_disk,
+            ended=ended,
         )
     return GatewayMachine(
         node,
@@ -222,6 +224,7 @@ def new_machine(
         now=now,
         own_worker=seats_of(name_of(node), config)[-1] if config.nodes else None,
         limits=config.limits,
+        ended=ended,
     )
 
 

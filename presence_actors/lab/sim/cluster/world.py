@@ -72,7 +72,7 @@ from presence_actors.core.ids import (
     tagged,
     zone_of,
 )
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
@@ -195,6 +195,8 @@ class World:
         self.disks = Disks(self.after, self._post, Random(f"{seed}/disks"))
         #: The supervisors that `rollout` has returned.
         self.rollouts: dict[ZoneId, Supervisor] = {}
+        #: The end of the previous run, if a start is told of one.
+        self.ended: WallMs | None = None
         self.processes: dict[NodeName, Process] = {}
         self._trace = Trace()
         self._connections = count(1)
@@ -306,7 +308,13 @@ class World:
             bits = tagged(self.random.getrandbits(64))
             node = mint_node_id(seat, start_wall_ms=now.wall, random_64=bits)
             machine = new_machine(
-                node, self.config, self.random, first=first, now=now, has_disk=self._has_disks
+                node,
+                self.config,
+                self.random,
+                first=first,
+                now=now,
+                has_disk=self._has_disks,
+                ended=self.ended,
             )
             self.processes[seat] = Process(seat, node, machine, ticker)
             ticker.seats.insert(0, self.processes[seat])
