@@ -1141,8 +1141,8 @@ MUTANTS: Final = (
     Mutant(
         "take a starved gateway for an open one",
         "presence_actors/core/gateway/machine.py",
-        "gateway.note_closed()",
-        "pass",
+        "if guard.is_starved(now.instant, for_ms=_STARVED_MS):",
+        "if False:",
         _TABLE,
         "gone_is_certainly and zone-starved",
     ),
