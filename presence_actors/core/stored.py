@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from crdt import Key, Row, Rows, VersionVector
-from presence_actors.core.ids import ShardId
+from presence_actors.core.ids import ShardId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Custody, Keeper
 
@@ -67,6 +67,8 @@ class StoredRoll(msgspec.Struct, frozen=True):
     custodies: list[Custody] = []
     keepers: dict[Keeper, int] = {}
     is_restored: bool = False
+    #: The other zones, except retired ones. A start behind a cut would not learn of them.
+    zones: list[ZoneId] = []
 
 
 class ShardChanges(msgspec.Struct, frozen=True):

@@ -3,17 +3,20 @@
 import pytest
 from msgspec.structs import replace
 
+from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Choose
 from presence_actors.core.effects import Save
 from presence_actors.core.messages import Memory
 from presence_actors.core.replica.roll import Roll
 from presence_actors.core.vocabulary import Intent
 from presence_actors.lab.sim.cluster.disks import Disks
+from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan import is_gateway
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.promise.plans import plan_of
 from presence_actors.lab.sim.run import run_seed
 from presence_actors.lab.sim.starts import STARTS, Restartable
+from tests.simulation.steering import watch
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -80,6 +83,23 @@ def test_clients_get_their_time_to_return_from_when_the_shards_open(opener) -> N
     assert world.run_until(verdicts, 60_000)
     assert not world.run_until(lambda: Memory.WHOLE in verdicts(), 70_000)
     assert world.run_until(lambda: verdicts() == {Memory.WHOLE}, 30_000)
+
+
+@pytest.mark.parametrize("is_retired", [False, True])
+def test_a_zone_that_starts_behind_a_cut_remembers_the_others(is_retired) -> None:
+    world = World(ClusterConfig(shards=2), seed=1, zones=("a", "b"), disks=True)
+    world.run(3_000)
+    assert confirms(world, "a/g0", "first")
+    world.cut(*([name for name in world.processes if name[0] == zone] for zone in "ab"))
+    if is_retired:
+        world.retire("b")
+    world.run(10_000)
+    world.zones = ("a",)
+    world.replace_cluster(world.config)
+    world.run(100_000)
+    watcher = watch(world, [0], users=["absent"])
+    world.run(2_000)
+    assert watcher.machine.status("absent").certain == is_retired
 
 
 def test_an_idle_zone_syncs_no_disk(monkeypatch) -> None:

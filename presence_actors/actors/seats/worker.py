@@ -89,6 +89,7 @@ class HostedWorker(HostedSeat):
             hasher=KeyHasher.derived_from(ClusterSecret.decode(settings.link_secret.value).hashing),
             first=first,
             joins=bool(config.join),
+            has_links=bool(config.join or config.link_port),
             ended=settings.ended,
             remembered=settings.remembered.roll,
             may_be_new=settings.remembered.may_be_new,

@@ -21,7 +21,7 @@ from typing import Final
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of
 from presence_actors.core.instants import JITTER_MS, Instant, Now
 from presence_actors.core.limits import SAVE_INTERVAL_MS
 from presence_actors.core.messages import Claim, Custody, Keeper, RollCall
@@ -75,6 +75,7 @@ class Witnesses:
         #: {keeper whose records our file has: its `Custody.synced` there}, the newest last.
         self.keepers: dict[Keeper, int] = {self._keeper: 0}
         self._follows: Keeper | None = None
+        self._zones: list[ZoneId] = []
         #: {shard: {set of keepers: the time of our first custody with it}}.
         self._copies: dict[ShardId, dict[_Copies, int]] = {}
         self._outlives: dict[ShardId, int] = {}
@@ -104,7 +105,7 @@ class Witnesses:
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> bool:
         """Set the zone's workers. Return whether one of them has started or moved."""
-        self.is_sealed = event.is_sealed
+        self.is_sealed, self._zones = event.is_sealed, sorted(event.zones)
         machines = {name_of(node): at for node, at in event.witnesses.items()}
         keepers = {name_of(node): keeper_of(node) for node in event.witnesses}
         self._machines = machines | {self._name: machines.get(self._name, "")}
@@ -218,11 +219,11 @@ class Witnesses:
         named.add(self._keeper)
         self.keepers = {k: n for k, n in self.keepers.items() if k in named}
         stored = Roll([*self.roll, self._custody(count)])
-        if (gist := stored.gist()) == self._gist and not self._owed:
+        if (gist := (stored.gist(), self._zones)) == self._gist and not self._owed:
             return None
         self._saving, self._owed, self._has_new_records = self._owed, {}, False
         self._saving_gist, self._saving_count = gist, count
-        return StoredRoll([*stored], self.keepers | {self._keeper: count})
+        return StoredRoll([*stored], self.keepers | {self._keeper: count}, zones=self._zones)
 
     def end_save(self, *, is_saved: bool) -> None:
         """Record the outcome of the save that was under way, whatever it had."""

@@ -104,6 +104,7 @@ from presence_actors.core.shared.placement import Progress, layout_of, members_o
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.returns import WorkerReturns
+from presence_actors.core.stored import StoredRoll
 from presence_actors.core.triggers import TriggerQuestion, TriggerSlice, describe_unposted
 from presence_actors.core.views import WorkerView, zone_lags
 
@@ -129,6 +130,7 @@ class WorkerMachine:
         speaks: bool = False,
         has_disk: bool = False,
         joins: bool = False,
+        has_links: bool = True,
         ended: WallMs | None = None,
         remembered: Iterable[Custody] = (),
         may_be_new: bool = True,
@@ -147,6 +149,8 @@ class WorkerMachine:
         self._first, self._is_vouched_for = first and not joins, first
         #: False if the zone is known to have run. It then needs some file, or a roll.
         self._may_be_new = may_be_new
+        #: Whether other zones can find this one again, so that it expects those of its files.
+        self._has_links = has_links
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
@@ -378,6 +382,12 @@ class WorkerMachine:
         count = sum(one.triggers.count_unposted() for one in replicas)
         return [Report("TriggersUnposted", self._node, describe_unposted(count))] if count else []
 
+    def _recall_zones(self, rolls: list[StoredRoll | None]) -> None:
+        zones = sorted({zone for roll in rolls if roll and self._has_links for zone in roll.zones})
+        found = [zone for zone in zones if self._zones.note_report(ZoneReport(zone, 0, []))]
+        if found and self._cluster.workers:
+            self._on_cluster(self._now)
+
     def _on_disk(self, event: DiskEvent) -> None:
         disk, now = self._disk, self._now
         if disk is None:
@@ -385,6 +395,7 @@ class WorkerMachine:
         match event:
             case DiskRead():
                 disk.note_read(event, now)
+                self._recall_zones([event.roll, *(roll for roll, _ in event.other_rolls)])
             case SaveAnswered(is_saved=is_saved):
                 self._wake_confirming()
                 disk.writer.note_answer(now, is_saved=is_saved)
@@ -452,7 +463,7 @@ class WorkerMachine:
         for shard in self._replicas:
             self._dispatch(shard, cluster)
         if self._disk is not None:
-            self._disk.note_cluster(self._cluster, now)
+            self._disk.note_cluster(cluster, now)
         self._start_replicas(now)
 
     def _drop(self, shard: ShardId) -> None:

@@ -12,7 +12,7 @@ also has 3i to 3i + 2, modulo their number. This de Bruijn graph reaches all wor
 in any layout. No report goes to the zone that it describes, which has it from its supervisor.
 
 A zone's supervisor keeps a copy of the reports. If all workers restart during a partition, they
-still know which peers are missing.
+still know which peers are missing. The files keep the zones' names, which outlast a supervisor.
 
 Between zones, as within one, the worker with the smaller name dials. If one of two zones is large,
 only neighbours have a link. Those include the workers of equal rank, so that reports still cross
