@@ -269,6 +269,8 @@ class Directory(Portable, frozen=True):
     racks: dict[str, str] = msgspec.field(default_factory=dict)
     #: {machine that gets no node: why one could not start there}.
     avoided: dict[str, str] = msgspec.field(default_factory=dict)
+    #: The homes of workers that Ray has drained, until those workers have another.
+    drained: tuple[str, ...] = ()
     #: {seat that was stopped for a move: the machine to which its file goes}, until it runs again.
     destinations: dict[NodeName, str] = msgspec.field(default_factory=dict)
     backups: BackupState = BackupState()

@@ -54,6 +54,16 @@ def test_a_pool_grows_and_shrinks_by_its_machines_and_watchers_see_nothing() -> 
     assert (looks(alice), leaves(alice)) == ({Look.PRESENT}, [])
 
 
+def test_a_drained_machine_is_awaited_for_two_minutes() -> None:
+    world = machines(3, pool=5, lease_ms=20_000)
+    assert drain(world, ["a/w1"], 20_000) == [True]
+    world.run(80_000)
+    supervision = world.supervisors["a"].supervision
+    assert supervision.directory.drained == ("a/w1",)
+    assert world.run_until(lambda: not supervision.directory.drained, 45_000)
+    assert "a/w1" not in world.supervisors["a"].layout.hosts.values()
+
+
 def test_a_reboot_moves_no_shard() -> None:
     world = pool()
     before = world.supervisors["a"].layout.table

@@ -28,6 +28,8 @@ __all__ = [
 
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
+#: The same if Ray has drained its home, which is gone for good unless it only reboots.
+_REBOOT_MS: Final = 120_000
 #: This long before Ray ends a machine that it drains, the remaining actors leave all at once.
 LAST_CALL_MS: Final = 12_000
 #: How long a machine must have gone unheard before its actors start elsewhere. After a long cut,
@@ -64,7 +66,7 @@ class Homes:
         instant: Instant,
         drained: Collection[str] = (),
     ) -> dict[NodeName, str]:
-        """Return each running worker's home: its actual machine after a drain or `AWAY_MS_MAX`."""
+        """Return each running worker's home: its actual machine after some time there."""
         self._away_since = {
             name: self._away_since.get(name, instant)
             for name, machine in actual.items()
@@ -73,7 +75,8 @@ class Homes:
         visiting = {
             name: homes[name]
             for name, since in self._away_since.items()
-            if instant < since + self._away_ms and homes[name] not in drained
+            if instant < since + self._away_ms
+            if instant < since + _REBOOT_MS or homes[name] not in drained
         }
         self.settled = self._away_since.keys() - visiting
         return {**actual, **visiting}

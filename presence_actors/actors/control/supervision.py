@@ -104,7 +104,7 @@ class Supervision:
         self._change: Change | None = None
         #: {machine on which no node can start: why}, for the next directory.
         self.avoided: dict[str, str] = {}
-        #: The machines that Ray has drained. Unlike lost ones, they are not expected back.
+        #: The machines that Ray has drained. Unlike lost ones, they are not awaited for long.
         self.drained: Collection[str] = ()
 
     @property
@@ -487,6 +487,7 @@ class Supervision:
             files=files,
             racks={at: racks[at] for at in files.running.values() if racks.get(at)},
             avoided=dict(self.avoided),
+            drained=tuple(sorted({*self.drained} & {*layout.hosts.values()})),
             destinations={
                 name: at
                 for name, at in before.destinations.items()

@@ -547,7 +547,10 @@ class _Rules:
         for names in holders.values():
             if len(names) > 1 and len({machines[name] for name in names}) == 1:
                 exposed.setdefault(machines[names[0]], []).append(names)
-        lost = listed(sorted(homes - {*machines.values()}) or ["another machine"])
+        missing = homes - {*machines.values()}
+        if missing and missing.issubset(self._survey.directory.drained):
+            return  # That was planned, and the shards soon move by themselves.
+        lost = listed(sorted(missing) or ["another machine"])
         for machine, shards in sorted(exposed.items()):
             workers = sorted({_long(name) for names in shards for name in names})
             yield Trouble(

@@ -336,6 +336,8 @@ def test_replicas_on_one_machine_are_a_trouble_only_if_the_cluster_had_several()
     text = only(zone, "shared_machine 10.0.0.0")
     assert text.startswith("worker-0 and worker-1 share machine 10.0.0.0")
     assert "once Ray runs on 10.0.0.1" in text
+    zone.directory = replace(zone.directory, drained=("10.0.0.1",))
+    assert found(zone) == []
 
 
 def test_workers_may_share_a_machine_if_each_shard_has_a_replica_elsewhere() -> None:
