@@ -311,22 +311,25 @@ def test_a_deploy_can_be_stopped_at_any_moment(ray) -> None:
     ray.prepare()
     job = section("Start")[0].replace("submit", "submit --no-wait --submission-id {}")
 
-    def stop_and_repeat(number: int, after_s: float) -> None:
+    def stop_and_repeat(number: int, actors: int, after_s: float) -> None:
+        """Stop a job some time after it runs and so many actors do."""
         ray.submit(job.replace("{}", f"job{number}"))
         within(300, lambda: ray.head.ask("pgrep -f 'bin/presence [d]eploy'").stdout, "it runs")
-        time.sleep(after_s)
+        within(300, lambda: len(ray.actors()) >= actors, f"{actors} actors run")
+        time.sleep(after_s + draw.random())
         had = sorted(ray.actors())
         ray.submit(f"ray job stop job{number}")
         said(ray, DEPLOY, 0)
         ray.wait_until_on(machines, within_s=60)
-        report(f"stopped after {after_s:.1f} s, with {had}: the next job has ended healthy")
+        report(f"stopped {after_s} s after {actors} actors, with {had}: the next job ended healthy")
 
-    stop_and_repeat(0, 20)
+    stop_and_repeat(0, 0, 20)
     with ray.crowd() as crowd:
-        for number in range(1, 10):
-            if is_start := number < 7:
-                ray.submit(*section("Stop"))
-            else:
-                ray.submit(f"sed -i '/^log_mega/d; 1i log_megabytes = {50 + number}' presence.toml")
-            stop_and_repeat(number, (2 * number if is_start else 8 * (number - 7)) + draw.random())
-            crowd.check()
+        for number, moment in enumerate([(0, 0), (0, 4), (1, 0), (1, 2), (2, 0), (4, 0)], 1):
+            ray.submit(*section("Stop"))
+            stop_and_repeat(number, *moment)
+            crowd.check_safety()
+        for number in range(7, 10):
+            ray.submit(f"sed -i '/^log_mega/d; 1i log_megabytes = {50 + number}' presence.toml")
+            stop_and_repeat(number, 0, 8 * (number - 7))
+        crowd.check()
