@@ -223,6 +223,7 @@ def test_a_broken_release_stays_contained_and_the_next_goes_in(ray) -> None:
         began = time.monotonic()
         hung.host.run(f"kill -STOP {hung.process_id}")
         within(90, lambda: ray.nodes().get(name, hung) != hung, "a node that hangs is replaced")
+        within(60, ray.is_healthy, "its successor serves")
         report(f"a node that hangs was replaced after {seconds_since(began)}")
         crowd.check()
 
