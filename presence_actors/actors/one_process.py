@@ -63,7 +63,6 @@ class OneProcessZone:
         on_broken: Called if a machine fails, which only a bug can cause. Its seat is dead by then.
         limits: The limits of each gateway's edge.
         open_shards: Whether to serve without the records that are missing.
-        awaits_clients: Whether absent users are unknown while those of an earlier run may return.
         state: The state folder, which remembers the records that a start should find.
     """
 
@@ -74,14 +73,12 @@ class OneProcessZone:
         on_broken: Callable[[BaseException], None],
         limits: EdgeLimits | None = None,
         open_shards: bool = False,
-        awaits_clients: bool = True,
         state: StateFolder | None = None,
     ) -> None:
         self._settings = settings
         self._on_broken = on_broken
         self._limits = limits
         self._opens_shards = open_shards
-        self._awaits_clients = awaits_clients
         self._state = state if settings.data_folder else None
         self._supervision = Supervision(settings.config, started=_CLOCK.now().instant)
         #: Set once the zone has its directory.
@@ -178,7 +175,7 @@ class OneProcessZone:
     async def _start(self) -> None:
         roll = None if self._state is None else self._state.read_roll()
         settings = recalled(replace(self._settings, ended=self.ended), [roll])
-        self.ended = settings.ended if self._awaits_clients else None
+        self.ended = settings.ended if settings.awaits_clients else None
         settings, is_sealed = replace(settings, ended=self.ended), settings.remembered.is_sealed
         self._supervision = Supervision(
             settings.config, started=_CLOCK.now().instant, is_sealed=is_sealed

@@ -76,6 +76,8 @@ class Settings(Portable, frozen=True, kw_only=True):
     allowed_origins: tuple[str, ...] = ()
     #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.
     ended: WallMs | None = None
+    #: Whether absent users are unknown while the clients of that cluster may return.
+    awaits_clients: bool = True
     remembered: Remembered = Remembered()
     #: Every webhook request (`config.webhook`) is signed with each of these keys.
     webhook_keys: tuple[Secret, ...] = ()

@@ -101,6 +101,6 @@ async def follow(gateways: Gateways, path: str, reader: EventReader) -> AsyncGen
         except Unavailable:
             if not gateway:
                 raise
-            for stale in reader.state.stale_events():
+            for stale in reader.state.publish():
                 yield translate(stale)
         await gateways.transport.sleep(_RETRY_MS / 1_000)

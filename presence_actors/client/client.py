@@ -105,6 +105,7 @@ from presence_actors.errors import (
     Unavailable,
     UsageError,
 )
+from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.host import MachineHost
 from presence_actors.wire.permit_claims import expiry_of
@@ -869,6 +870,7 @@ class PresenceClient:
 
     def _finish(self, error: Exception | None) -> None:
         """Close every stream, and fail every pending call."""
+        self.machine.stop(SystemClock().now())
         self._renewals.cancel()
         self._error = self._error or error
         reason = self._error or UsageError("the client was closed during this call")

@@ -7,8 +7,8 @@ from typing import Protocol
 
 from presence_actors.core.instants import Instant, Now, WallMs
 
-#: BOOTTIME advances while the host is suspended, so that leases expire during that time. Systems
-#: without it (macOS) use the plain monotonic clock. Windows has neither name.
+#: BOOTTIME advances while the host is suspended, so that leases expire during that time. On macOS,
+#: which lacks it, MONOTONIC does so, unlike `time.monotonic`. Windows has neither name.
 _CLOCK_ID: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 _instant_ns = time.monotonic_ns if _CLOCK_ID is None else partial(time.clock_gettime_ns, _CLOCK_ID)
 _NS_PER_MS = 1_000_000

@@ -61,6 +61,7 @@ class HostedGateway(HostedSeat):
             rng=secrets.SystemRandom(),
             now=process.born,
             ended=settings.ended,
+            awaits_clients=settings.awaits_clients,
             own_worker=own_worker,
             limits=config.limits,
         )

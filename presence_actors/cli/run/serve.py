@@ -92,11 +92,11 @@ def serve(
     """
     import uvloop
 
-    settings = _settings(given, stdin=stdin)
+    settings = replace(_settings(given, stdin=stdin), awaits_clients=not no_wait)
     raise_descriptor_limit()
     with given.located_errors():
         print_warnings(given, settings)
-        with _zone(settings, open_shards=open_shards, waits=not no_wait) as zone:
+        with _zone(settings, open_shards=open_shards) as zone:
             uvloop.run(_run(zone, settings, as_json=as_json, stdin=stdin))
     if zone.lost is not None:
         raise PresenceError(f"the server has stopped, and has lost {zone.lost}")
@@ -132,7 +132,7 @@ def _settings(given: GivenOptions, *, stdin: bool) -> "Settings":
 
 
 @contextlib.contextmanager
-def _zone(settings: "Settings", *, open_shards: bool, waits: bool) -> Iterator["OneProcessZone"]:
+def _zone(settings: "Settings", *, open_shards: bool) -> Iterator["OneProcessZone"]:
     """Yield the zone to run. Unless it is a throwaway, other commands can find it meanwhile."""
     from presence_actors.actors.control.preconditions import require_none_running
     from presence_actors.actors.local.server_process import serving
@@ -143,9 +143,7 @@ def _zone(settings: "Settings", *, open_shards: bool, waits: bool) -> Iterator["
 
     config, key = settings.config, settings.token_key
     start_logging(config, actor="node-0", default_folder=settings.default_log_folder)
-    zone_of = partial(
-        OneProcessZone, on_broken=end_process, open_shards=open_shards, awaits_clients=waits
-    )
+    zone_of = partial(OneProcessZone, on_broken=end_process, open_shards=open_shards)
     if not config.port:
         yield zone_of(settings)
         return

@@ -338,8 +338,10 @@ class Heartbeat:
         self._wait_ms = heartbeat_ms
         #: Set by a ping that requests a pong, cleared by the next frame from the gateway.
         self._pinged_at: Instant | None = None
-        #: Set by the ping of a wake-up, and cleared only by its answer. Other frames may have
+        #: Set by a wake-up, and cleared only by the answer to a later ping. Other frames may have
         #: waited in a connection that is dead by now.
+        self.woke_at: Instant | None = None
+        #: Set by the ping of a wake-up, which has little time.
         self.probed_at: Instant | None = None
 
     @property
@@ -350,6 +352,11 @@ class Heartbeat:
     def note_received(self, now: Instant) -> None:
         """Record that a frame arrived from the gateway."""
         self.received_at, self._pinged_at = now, None
+
+    def note_pong(self, sent_at: object) -> None:
+        """Record the answer to a ping."""
+        if isinstance(sent_at, int) and sent_at >= (self.woke_at or 0):
+            self.woke_at = self.probed_at = None
 
     def note_sent(self, now: Instant) -> None:
         """Record that the client sent a frame."""
@@ -368,6 +375,10 @@ class Heartbeat:
     def _beat_at(self) -> Instant:
         silent_since = self.received_at if self._pinged_at is None else self._sent_at
         return Instant(min(self._sent_at, silent_since) + self._wait_ms)
+
+    def has_lapsed(self, now: Instant) -> bool:
+        """Return whether the client has not run for so long that its gateway has given it up."""
+        return now - self._sent_at > self.lease_ms
 
     def is_unanswered(self, now: Instant) -> bool:
         """Return whether a ping has timed out."""

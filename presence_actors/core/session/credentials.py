@@ -276,7 +276,8 @@ class Permits:
             return []
         shown, permit.pending = permit.pending, None
         is_first, key = permit.accepted is None, permit.offer.request
-        if isinstance(answer, Ok):
+        # The same permit keeps its plan. A share of its rest could be too short for a fetch.
+        if isinstance(answer, Ok) and shown != permit.accepted:
             permit.accepted, expires, wall = shown, shown[1], self._clock.at(now)
             permit.refresh.note(None if expires is None or wall is None else expires - wall, now)
         if is_first:

@@ -36,6 +36,7 @@ from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.session.activities import ACTIVITY_ID, DeviceActivities
+from presence_actors.core.session.certainty import Certainty, Link
 from presence_actors.core.session.connection import (
     PROBE_MS,
     Handshake,
@@ -190,15 +191,41 @@ class SessionMachine:
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
-        #: When to report stale state, unless a gateway confirms it first.
-        self._report_stale_at: Instant | None = None
+        self._certainty = Certainty(self._presence, self._handshake, self._heartbeat, self._clock)
+        #: Whether the application itself has ended the session.
+        self._is_closed = False
 
     # --- machine interface ------------------------------------------------------------------------
 
-    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:  # noqa: C901, PLR0911  # one for each event
+    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:
         """Handle one event and return its effects."""
         if self._phase is Phase.ENDED:
             return self._after_end(event)
+        has_slept = self._heartbeat.has_lapsed(now.instant) and not isinstance(
+            event, ConnectionLost
+        )
+        effects = [*(self._probe(now) if has_slept else ()), *self._handle(event, now)]
+        # `SessionEnded` stays the last event.
+        at = len(effects) - (self.phase is Phase.ENDED)
+        effects[at:at] = self._follow_link(now)
+        return effects
+
+    def stop(self, now: Now) -> None:
+        """Record that the driver passes no more events."""
+        self._is_closed = True
+        self._hang_up(Phase.ENDED, _NORMAL, "")
+        self._follow_link(now)
+
+    def _follow_link(self, now: Now) -> list[SessionEffect]:
+        if self._phase is Phase.STANDING:
+            link = Link.LIVE if self._heartbeat.woke_at is None else Link.SUSPECT
+        elif self._phase is Phase.ENDED:
+            link = Link.CLOSED if self._is_closed else Link.ENDED
+        else:
+            link = Link.SUSPECT if self._has_fallback else Link.DOWN
+        return self._certainty.follow(link, now.instant)
+
+    def _handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:  # noqa: C901, PLR0911  # one for each event
         match event:
             case ConnectionOpened(url=url):
                 return self._on_opened(url, now)
@@ -241,7 +268,7 @@ class SessionMachine:
                 self._activities.retry_at,
             ]
             due = [self._heartbeat.deadline(), *filter(None, sends)]
-        others = (self._retry_at, self._report_stale_at, self._messages.deadline())
+        others = (self._retry_at, self._certainty.due_at, self._messages.deadline())
         return min([*due, *filter(None, others)], default=None)
 
     def check(self) -> None:
@@ -404,7 +431,7 @@ class SessionMachine:
         if self._phase is Phase.WAITING:
             wait_ms = self._gateways.wait_ms(now.instant, None, None)
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
-        return self._note_disconnected()
+        return self._note_disconnected(now)
 
     def _reaction_to(self, code: int, *, was_established: bool) -> Reaction:
         return self._gateways.reaction_to(
@@ -428,29 +455,21 @@ class SessionMachine:
         self._retry_at = None
         if self._has_fallback:
             return [Say(message=self._heartbeat.ask(now.instant))]
-        failed = self._note_disconnected()
+        failed = self._note_disconnected(now)
         if not (was_established or refused):
             return failed
-        # Delay the events for stale state, so that users do not see a short interruption.
-        if was_established and (self._presence.topics or self._presence.users):
-            self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         return [*failed, Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
-    def _note_disconnected(self) -> list[SessionEffect]:
+    def _note_disconnected(self, now: Now) -> list[SessionEffect]:
         """Record that no connection is left on which an answer could arrive."""
-        self._mark_stale()
+        events = self._follow_link(now)
         self._requests.note_disconnected()
         self._presence.note_disconnected()
         self._activities.requeue()
-        return self._messages.note_disconnected()
-
-    def _mark_stale(self) -> None:
-        received_wall = self._clock.at(self._heartbeat.received_at)
-        if received_wall is not None:
-            self._presence.mark_stale(received_wall, self._handshake.gateway)
+        return [*events, *self._messages.note_disconnected()]
 
     def _on_unresponsive(self, now: Now) -> list[SessionEffect]:
-        """Keep the connection as the fallback, report stale state, and schedule an attempt."""
+        """Keep the connection as the fallback, and schedule an attempt."""
         is_probe = self._heartbeat.probed_at is not None
         answer_ms = PROBE_MS if is_probe else self._heartbeat.answer_ms
         reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
@@ -463,12 +482,7 @@ class SessionMachine:
         self._phase, self._has_fallback = Phase.WAITING, True
         self._retry_at = None
         self._next_at = Instant(now.instant + wait_ms)
-        self._mark_stale()
-        events = [
-            InterruptionHappened(reason=reason, retry_ms=wait_ms),
-            *self._presence.stale_events(),
-        ]
-        return [Tell(event=event) for event in events]
+        return [Tell(InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
     def _fall_back(self, now: Now) -> list[SessionEffect]:
         """Continue on the fallback, because its gateway has responded."""
@@ -478,13 +492,11 @@ class SessionMachine:
             effects.append(CloseConnection(code=_GIVEN_UP, reason=reason))
         self._phase, self._has_fallback = Phase.STANDING, False
         self._heartbeat.probed_at = None
+        if self._heartbeat.woke_at is not None:
+            effects += self._track_sent([Say(self._heartbeat.ask(now.instant))], now)
         self._gateways.note_connected(self._handshake.url)
-        events = [
-            WelcomeHappened(gateway=self._handshake.gateway, resumed=True),
-            *self._presence.clear_stale(),
-        ]
-        effects.extend(Tell(event=event) for event in events)
-        effects += self._advance_permits(now)
+        effects.append(Tell(WelcomeHappened(gateway=self._handshake.gateway, resumed=True)))
+        effects += [*self._follow_link(now), *self._advance_permits(now)]
         return [*effects, *self._track_sent(self._requests.send_unsent(), now)]
 
     def _give_up(self, now: Now, reason: str, *, refused: bool = False) -> list[SessionEffect]:
@@ -505,18 +517,17 @@ class SessionMachine:
             effects.append(Say(Set(status="away")))
         if self._phase is Phase.STANDING:
             effects.append(Tell(InterruptionHappened(reason, retry_ms=0)))
-            self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         effects += self._bye(linger_ms=grace_ms if self._handshake.session else 0)
         effects += self._hang_up(Phase.SUSPENDED, _NORMAL, "bye")
         self._next_at, self._retry_at = Instant(now.instant + grace_ms), None
-        return [*effects, *self._note_disconnected()]
+        return [*effects, *self._note_disconnected(now)]
 
     def _wake(self, now: Now) -> list[SessionEffect]:
         """End every wait, because the application or its network is back."""
         self._permits.wake(now.instant)
+        effects = self._probe(now)
         if self._phase is Phase.STANDING:
-            return self._probe(now)
-        effects: list[SessionEffect] = []
+            return effects
         if self._phase is Phase.SUSPENDED:
             if now.instant >= self._next_at:
                 self._handshake.start_anew()
@@ -530,20 +541,20 @@ class SessionMachine:
         return effects
 
     def _probe(self, now: Now) -> list[SessionEffect]:
-        """Ask whether the connection still works, and report stale state until the answer."""
-        if self._heartbeat.probed_at is not None:
+        """Ask whether the connection still works. Nothing is certain until the answer."""
+        heartbeat = self._heartbeat
+        if heartbeat.probed_at is not None and not heartbeat.is_unanswered(now.instant):
             return []
-        self._heartbeat.probed_at = now.instant
-        self._mark_stale()
-        ping = self._track_sent([Say(Ping(t=now.instant))], now)
-        return [*ping, *map(Tell, self._presence.stale_events())]
+        heartbeat.woke_at = now.instant
+        if self._phase is not Phase.STANDING:
+            return []
+        heartbeat.probed_at = now.instant
+        return [*self._track_sent([Say(Ping(t=now.instant))], now), *self._follow_link(now)]
 
     def _on_pong(self, pong: Pong, now: Now) -> list[SessionEffect]:
         self._clock.note_pong(pong, now.instant)
-        if self._heartbeat.probed_at is None or pong.t != self._heartbeat.probed_at:
-            return []
-        self._heartbeat.probed_at = None
-        return [*map(Tell, self._presence.clear_stale())]
+        self._heartbeat.note_pong(pong.t)
+        return []
 
     def _bye_if_new(self) -> list[SessionEffect]:
         """End the session that a slow gateway may yet open for a first hello. Nobody knows it."""
@@ -588,9 +599,6 @@ class SessionMachine:
         return [Resolve(request=event.request, answer=error)]
 
     def _on_deadline(self, now: Now) -> list[SessionEffect]:
-        if self._report_stale_at is not None and now.instant >= self._report_stale_at:
-            self._report_stale_at = None
-            return [Tell(event=event) for event in self._presence.stale_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
             self._gateways.begin(now.instant)
@@ -707,9 +715,9 @@ class SessionMachine:
             self._has_fallback = False
             reason = f"{welcome.gateway} has the session"
             closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
-            closed += self._note_disconnected()
+            closed += self._note_disconnected(now)
         self._phase = Phase.STANDING
-        self._gateways.error = self._heartbeat.probed_at = None
+        self._gateways.error = self._heartbeat.probed_at = self._heartbeat.woke_at = None
         resumed = self._handshake.note_welcome(welcome, self._gateways.url)
         self._heartbeat.heartbeat_ms = welcome.heartbeat_ms
         self._heartbeat.lease_ms = welcome.lease_ms
@@ -771,6 +779,7 @@ class SessionMachine:
             self._used_at = now.instant
         match asked.message:
             case Bye():
+                self._is_closed = True
                 answered = Resolve(request=asked.request, answer=Ok(id=0))
                 return self._leave(_NORMAL, "the client left", answered)
             case Hello() | Ping() | ShowPermit():

@@ -6,8 +6,9 @@ before and after an interruption produces no join, update or leave.
 
 The events of a topic add up: joins minus leaves equals `entries`.
 
-State that no gateway confirms is *stale*, and `as_of` in views and statuses gives its time. The
-application gets an event for this only if the interruption lasts.
+State that no gateway confirms is *stale*, and `as_of` in views and statuses gives its time. All is
+stale while the link is not live, and each room and user until a new connection has sent it again.
+`core.session.certainty` decides when that is, and when the application gets events for it.
 
 A new gateway may never have had some of the entries, and so cannot name them as unreachable. Those
 that it has not confirmed, in a silence or while a room is starting, are added to the view here.
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -59,6 +60,13 @@ _USER: Final = "user:"
 REASON_UNKNOWN: Final = ""
 
 
+class _Lapse(NamedTuple):
+    """A gateway has confirmed nothing after this time."""
+
+    since: WallMs
+    gateway: str
+
+
 @dataclass(slots=True)
 class _RoomState:
     """The local state of one room."""
@@ -77,8 +85,8 @@ class _RoomState:
     #: Whether a snapshot or a resumed diff arrived on the current connection. Until then other
     #: diffs have no base.
     is_synced: bool = False
-    #: Whether the current connection has told anything that replaces a stale view.
-    is_current: bool = False
+    #: Of an earlier connection, until a later one has sent the room.
+    lapse: _Lapse | None = None
     #: The id of the latest `sub`, until it is answered. Frames that arrive before the answer belong
     #: to an earlier subscription.
     pending_sub: int | None = None
@@ -96,11 +104,9 @@ class PresenceState:
         self._views: dict[str, ViewFrame] = {}
         #: The rooms for which a view arrived on the current connection.
         self._views_received: set[str] = set()
-        #: Overrides of `_views`. Set when the gateway is lost, cleared by fresh data for the room.
-        self._stale_views: dict[str, ViewFrame] = {}
         #: The marks of the current connection: for offline users, and for all while it is silent.
         self._doubt: WallMs | None = None
-        self._stale_since: WallMs | None = None
+        self._lapse: _Lapse | None = None
         self._statuses_published: dict[str, StatusFrame] = {}
         #: The last view passed to the application. A missing one counts as complete.
         self._views_published: dict[str, ViewFrame] = {}
@@ -126,7 +132,7 @@ class PresenceState:
 
     def _marked(self, frame: StatusFrame) -> StatusFrame:
         doubt = self._doubt if frame.status is UserStatus.OFFLINE else None
-        as_of = frame.as_of or doubt or self._stale_since
+        as_of = frame.as_of or doubt or (self._lapse.since if self._lapse else None)
         return frame if as_of == frame.as_of else msgspec.structs.replace(frame, as_of=as_of)
 
     def watches(self, topic: str) -> bool:
@@ -148,11 +154,10 @@ class PresenceState:
             )
         room = self._rooms[topic]
         self._rooms[topic] = _RoomState(counts=room.counts, keys=room.keys)
-        self._views[topic] = view = ViewFrame(scope=topic, quality=Quality.STARTING)
+        self._views[topic] = ViewFrame(scope=topic, quality=Quality.STARTING)
         self._views_received.discard(topic)
-        self._stale_views.pop(topic, None)
         leaves = [LeaveHappened(topic, entry, REASON_UNKNOWN) for entry in room.entries.values()]
-        return [*self._publish_view(topic, view), *leaves]
+        return [*self._publish_view(topic, self.view(topic)), *leaves]
 
     def cursor(self, topic: str) -> str | None:
         """Return the cursor from which a gateway can resume this room."""
@@ -195,7 +200,11 @@ class PresenceState:
 
     def view(self, topic: str) -> ViewFrame:
         """Return the view of a room. The default is complete."""
-        view = self._stale_views.get(topic) or self._views.get(topic) or _complete(topic)
+        view, room = self._views.get(topic) or _complete(topic), self._rooms.get(topic)
+        if room is not None and (lapse := room.lapse or self._lapse):
+            view = msgspec.structs.replace(
+                view, quality=Quality.PARTIAL, silent=[lapse.gateway], as_of=lapse.since
+            )
         return self._with_unconfirmed(view)
 
     def _with_unconfirmed(self, view: ViewFrame) -> ViewFrame:
@@ -267,50 +276,47 @@ class PresenceState:
         for topic in topics:
             self._rooms.pop(topic, None)
             self._views.pop(topic, None)
-            self._stale_views.pop(topic, None)
             self._views_published.pop(topic, None)
         for user in users:
             self._statuses.pop(user, None)
             self._statuses_published.pop(user, None)
 
     def note_disconnected(self) -> None:
-        """Record that the connection was lost. A status keeps its mark until it is sent again."""
+        """Record that the connection was lost. Each mark stays until its subject is sent again."""
         self._statuses.update(self.statuses)
-        self._doubt = self._stale_since = None
         for room in self._rooms.values():
-            room.is_synced = room.is_current = False
+            room.is_synced, room.lapse = False, room.lapse or self._lapse
             room.partial_snapshot = {}
             room.parts = 0
             room.pending_sub = None
         self._views_received.clear()
+        self._doubt = self._lapse = None
 
     def mark_stale(self, since: WallMs, gateway: str) -> None:
         """Mark all state as stale, because `gateway` has confirmed nothing after `since`."""
-        for topic in self._rooms:
-            view = ViewFrame(
-                scope=topic,
-                quality=Quality.PARTIAL,
-                silent=[gateway],
-                as_of=since,
-                unreachable=self.view(topic).unreachable,
-            )
-            self._stale_views.setdefault(topic, view)
-        self._stale_since = self._stale_since or since
+        self._lapse = self._lapse or _Lapse(since, gateway)
 
-    def stale_events(self) -> list[Presence]:
-        """Return the events for stale rooms and users."""
-        return self._publish(list(self._stale_views))
-
-    def clear_stale(self) -> list[Presence]:
+    def clear_stale(self) -> None:
         """Clear the stale marks of all that the connection has loaded, since it answers again."""
-        stale = [topic for topic in self._stale_views if self._rooms[topic].is_current]
-        for topic in stale:
-            del self._stale_views[topic]
-        self._stale_since = None
-        return self._publish(stale)
+        self._lapse = None
 
-    def _publish(self, topics: list[str]) -> list[Presence]:
-        views = [event for topic in topics for event in self._publish_view(topic, self.view(topic))]
+    @property
+    def has_untold(self) -> bool:
+        """Whether the application still takes something for certain that is stale."""
+        views, statuses = self._views_published, self._statuses_published
+        return any(
+            room.lapse and views.get(topic, _complete(topic)).quality == Quality.COMPLETE
+            for topic, room in self._rooms.items()
+        ) or any(
+            frame and frame.as_of and user in statuses and not statuses[user].as_of
+            for user, frame in self._statuses.items()
+        )
+
+    def publish(self) -> list[Presence]:
+        """Return the events for the marks that have come or gone."""
+        views = [
+            one for topic in self._rooms for one in self._publish_view(topic, self.view(topic))
+        ]
         return views + self._publish_statuses(filter(None, self._statuses.values()))
 
     def _publish_statuses(self, frames: Iterable[StatusFrame]) -> list[Presence]:
@@ -437,9 +443,11 @@ class PresenceState:
         self._views_received.add(frame.scope)
         self._views[frame.scope] = frame
         if frame.quality == Quality.STARTING and not room.is_synced:
-            room.unconfirmed, room.is_current = {*room.entries}, True
-            self._stale_views.pop(frame.scope, None)
-        return self._publish_view(frame.scope, self._with_unconfirmed(frame))
+            room.unconfirmed, room.lapse = {*room.entries}, None
+        if room.lapse and frame.quality == Quality.COMPLETE:
+            return []  # It says nothing of the entries that we have.
+        view = self._with_unconfirmed(frame) if room.lapse else self.view(frame.scope)
+        return self._publish_view(frame.scope, view)
 
     def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:
         room.is_synced, room.count = True, None
@@ -447,8 +455,7 @@ class PresenceState:
 
     def _confirm(self, topic: str) -> list[Presence]:
         """Clear a room's stale mark, and return the event if that changes its view."""
-        self._rooms[topic].is_current = True
-        self._stale_views.pop(topic, None)
+        self._rooms[topic].lapse = None
         if topic not in self._views_received:
             # The view of an earlier gateway does not apply. This gateway would have sent its own
             # view before an incomplete snapshot.

@@ -464,3 +464,16 @@ async def test_an_end_that_nothing_reads_is_logged_unless_it_is_a_kick(
         with pytest.raises(SessionLost):
             await alice.set_status("away")
     assert caplog.messages == logged
+
+
+@pytest.mark.parametrize("end", ["kick", "close", "abandon"])
+async def test_nothing_is_certain_after_the_end(cluster: Cluster, end: str) -> None:
+    async with cluster(1) as gateways, client_of(gateways) as alice:
+        room, watch = await alice.join("lobby"), await alice.watch(["bob"])
+        assert (room.view.quality, watch.statuses["bob"].certain) == ("complete", True)
+        if end == "kick":
+            await gateways[0].close_all(4403, "why")
+            assert not (await anext(aiter(watch))).certain
+        else:
+            await getattr(alice, end)()
+        assert (room.view.quality, watch.statuses["bob"].certain) == ("partial", False)

@@ -139,6 +139,20 @@ def test_a_flag_skips_the_wait_after_a_restart(tmp_path):
             backend.publish("ann", "phone")
 
 
+def test_a_client_that_returns_brings_no_wait_back(tmp_path):
+    flags = f"--data={tmp_path}", f"--port={first_of_free_ports(1)}", "--no-wait"
+    with contextlib.ExitStack() as stack:
+        with serving(*flags, PRESENCE_STATE_DIR=str(tmp_path / "state")) as served:
+            ann = stack.enter_context(blocking.connect(served.url, "dev:ann"))
+            time.sleep(Knobs().drift_ms_max / 1_000)  # A younger session shows no restart.
+        with serving(*flags, PRESENCE_STATE_DIR=str(tmp_path / "state")):
+            backend = stack.enter_context(Backend(served.url))
+            ann.set_status("away")
+            until(lambda: backend.statuses(["ann"])["ann"].status == "away", within_s=5, what="ann")
+            bob = backend.statuses(["bob"])["bob"]
+            assert (bob.status, bob.certain) == ("offline", True)
+
+
 def test_a_running_server_is_backed_up_and_restored(tmp_path):
     backup, port = tmp_path / "backup.sqlite", first_of_free_ports(2)
     # No socket can have the second as its path.

@@ -31,6 +31,8 @@ class Restart:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        #: Whether the operator wants no wait, even if clients of an earlier run return.
+        self.is_skipped = False
         #: The starts of the oldest client and of the oldest replica.
         self._oldest_client = 0 if context.returns.had_clients else math.inf
         self._zone_began = math.inf
@@ -62,8 +64,8 @@ class Restart:
         """Whether a client is older than all replicas and workers, and these are still new."""
         now = self._context.now
         running_since = now.wall - now.instant + self._running_since
-        has_replica = self._zone_began < math.inf
-        return has_replica and self._predates(
+        can_tell = self._zone_began < math.inf and not self.is_skipped
+        return can_tell and self._predates(
             self._oldest_client, min(self._zone_began, running_since)
         )
 

@@ -305,8 +305,8 @@ def test_a_gateway_that_answers_late_keeps_its_client(steps: int) -> None:
     assert client.machine.statuses["bob"].as_of is None
     # The hello to the other gateway may have moved the session. The client then resumes it.
     lost = client.happens(ConnectionLost(4409, "resumed elsewhere"))
-    assert isinstance(lost[0], Tell)
-    assert isinstance(lost[0].event, InterruptionHappened if steps == 2 else SessionEnded)
+    assert isinstance(lost[-1], Tell)
+    assert isinstance(lost[-1].event, InterruptionHappened if steps == 2 else SessionEnded)
 
 
 def test_a_failed_attempt_pings_the_fallback_again() -> None:

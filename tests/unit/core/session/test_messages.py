@@ -9,6 +9,7 @@ from presence_actors.core.ids import RequestId, UserId
 from presence_actors.core.session.interface import (
     AppAsked,
     ConnectionLost,
+    ConnectionOpened,
     MessageCame,
     PermitOffered,
     RefusalHappened,
@@ -229,7 +230,8 @@ def test_a_count_after_an_interruption_makes_the_view_complete_again() -> None:
     client.happens(LOST)
     client.at += 10_000
     assert [view.quality for view in events(client.waits(), ViewHappened)] == ["partial"]
-    (sub,) = sent(client.arrives())
+    client.happens(ConnectionOpened(client.machine.inspect().url))
+    (sub,) = sent(client.receives(welcome(1)))
     client.receives(Ok(id=sub.id))
     assert [view.quality for view in events(client.receives(count), ViewHappened)] == ["complete"]
     assert client.machine.count(ROOM) == count

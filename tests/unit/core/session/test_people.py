@@ -81,7 +81,6 @@ def test_a_session_is_resumed_only_while_it_lingers():
     for span_ms, session in ((first.grace_ms - 1, first.session), (first.grace_ms, None)):
         client.happens(AppMoved(to_background=True))
         client.at += span_ms
-        client.waits()
         client.happens(AppMoved(to_background=False))
         assert client.dials().session == session
         client.receives(welcome(resume=0))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs
@@ -26,7 +28,7 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
-from tests.unit.core.session.test_machine import SINCE, Harness
+from tests.unit.core.session.test_machine import SINCE, Harness, welcome
 from tests.unit.core.session.test_machine import sent as said
 
 TEAM = "room:team"
@@ -61,6 +63,17 @@ def returns(client: Harness) -> list:
     client.happens(ConnectionLost(1006, ""))
     effects = client.connects()
     return said(effects)
+
+
+def test_a_reconnect_does_not_put_a_renewal_off() -> None:
+    client = joined()
+    due = client.machine.deadline()
+    client.at = due - 1_500
+    client.happens(ConnectionLost(1006, ""))
+    welcomed = replace(welcome(client.dials().resume), server_ms=client.at)
+    (shown,) = said(client.receives(welcomed))
+    client.receives(Ok(id=shown.id))
+    assert (client.waits(), client.at) == ([FetchPermit(OFFER)], due)
 
 
 def test_a_permit_is_renewed_before_it_expires_and_again_after_a_failure() -> None:
