@@ -51,6 +51,7 @@ _REPEATS: Final = "tests/simulation/test_repeated_commands.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
 _WEBHOOKS: Final = "tests/simulation/test_notifications.py"
 _TIMES: Final = "tests/simulation/test_times_after_hiding.py"
+_CERTAINTY: Final = "tests/property/test_client_certainty.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -1897,5 +1898,53 @@ MUTANTS: Final = (
         "CONSOLE_SCOPES)",
         "tests/integration/embedded/test_console_api.py",
         "revoking_all_tokens",
+    ),
+    Mutant(
+        "stay certain after the end of a session",
+        "presence_actors/core/session/certainty.py",
+        "elif before is Link.LIVE:",
+        "elif before is Link.LIVE and link is not Link.ENDED:",
+        _CERTAINTY,
+        "certain",
+    ),
+    Mutant(
+        "stay certain while a link comes and goes",
+        "presence_actors/core/session/certainty.py",
+        " and not (self.due_at and presence.has_untold)",
+        "",
+        _CERTAINTY,
+        "certain",
+    ),
+    Mutant(
+        "stay certain through a long sleep",
+        "presence_actors/core/session/connection.py",
+        "return now - self._sent_at > self.lease_ms",
+        "return False",
+        _CERTAINTY,
+        "certain",
+    ),
+    Mutant(
+        "be certain of a frame that has waited in the fallback",
+        "presence_actors/core/session/machine.py",
+        "if self._heartbeat.woke_at is None",
+        "if self._heartbeat.probed_at is None",
+        _CERTAINTY,
+        "certain",
+    ),
+    Mutant(
+        "be certain of a room that arrives during a probe",
+        "presence_actors/core/session/presence_state.py",
+        "self._rooms[topic].lapse = None",
+        "self._rooms[topic].lapse = self._lapse = None",
+        _CERTAINTY,
+        "certain",
+    ),
+    Mutant(
+        "be certain of a view that comes before its room",
+        "presence_actors/core/session/presence_state.py",
+        "if room.lapse and frame.quality == Quality.COMPLETE:",
+        "if False:",
+        _CERTAINTY,
+        "certain",
     ),
 )
