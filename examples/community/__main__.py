@@ -1,16 +1,16 @@
-"""Runs the community, and `presence serve` beside it with a throwaway key."""
+"""Runs the community, and `presence serve` beside it."""
 
 import argparse
 import json
+import os
 import secrets
 import sys
+from pathlib import Path
 from subprocess import PIPE, Popen
-from tempfile import NamedTemporaryFile
 
 import uvicorn
 
 from examples.community.api import create_app
-from presence_actors.backend import Backend
 
 
 def push(user: str, text: str) -> None:
@@ -19,19 +19,26 @@ def push(user: str, text: str) -> None:
 
 
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--port", type=int, default=8000)
-port = parser.parse_args().port
-key = secrets.token_hex(32).encode()
+parser.add_argument("--port", type=int, default=8000, help="the service takes the next one")
+parser.add_argument("--data", type=Path, default=Path("build/community-data"), help="its folder")
+arguments = parser.parse_args()
+port, data = arguments.port, arguments.data.resolve()
 
-with NamedTemporaryFile(buffering=0) as key_file:
-    key_file.write(key)
-    # With --stdin, the server ends when this program does.
-    serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json", "--stdin"]
-    serve += [f"--jwt-key-file={key_file.name}", "--log-level=error"]
-    serve += [f"--origin=http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
-    with Popen(serve, stdin=PIPE, stdout=PIPE) as server:  # noqa: S603  # our own command
-        if not (ready := server.stdout and server.stdout.readline()):
-            sys.exit("presence serve has not started")
-        gateway = json.loads(ready)["url"]
-        with Backend(gateway, key=key) as presence:
-            uvicorn.run(create_app(presence, gateway, push), port=port, access_log=False)
+# Open pages outlast a restart, because the service keeps its port, its key and its records.
+data.mkdir(parents=True, exist_ok=True)
+key_file = data / "token.key"
+if not key_file.exists():
+    key_file.touch(mode=0o600)
+    key_file.write_text(secrets.token_hex(32))
+state = os.environ | {"PRESENCE_STATE_DIR": str(data / "presence")}
+
+# With --stdin, the server ends when this program does.
+serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
+serve += [f"--port={port + 1}", f"--jwt-key-file={key_file}"]
+serve += ["--metrics-port=off", "--log-level=error"]
+serve += [f"--origin=http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
+with Popen(serve, stdin=PIPE, stdout=PIPE, env=state) as server:  # noqa: S603  # our own command
+    if not (ready := server.stdout and server.stdout.readline()):
+        sys.exit("presence serve has not started")
+    app = create_app(json.loads(ready)["url"], key_file.read_bytes(), data / "tables.json", push)
+    uvicorn.run(app, port=port, access_log=False)

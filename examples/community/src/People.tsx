@@ -1,8 +1,9 @@
 import { type Status, profileOf } from "presence-actors"
 import { useRoom, useStatuses } from "presence-actors/react"
-import type { ReactNode } from "react"
+import { type ReactNode, use } from "react"
 
-import { type Community, type Member, ROOM, call, permit } from "./api"
+import { type Community, GENERAL, type Member, call, permit } from "./api"
+import { Attempt, once } from "./hooks"
 
 const ROLES = { admin: "Admins", mod: "Moderators", member: "Members" }
 export const WORDS = {
@@ -12,7 +13,7 @@ export const WORDS = {
   invisible: "Invisible",
   offline: "Offline",
   unreachable: "Out of contact",
-  unknown: "…",
+  unknown: "Unknown",
 }
 
 export const clock = (ms: number) => new Date(ms).toLocaleTimeString([], { timeStyle: "short" })
@@ -44,7 +45,9 @@ function doings(status?: Status) {
 
 /** Present members come from the room, with their signed profiles. The others come from the database. */
 export function Members({ me, members }: Community) {
-  const { users, view } = useRoom(ROOM, { meta: {}, permit })
+  const { users, view } = useRoom(GENERAL, { meta: {}, permit })
+  const attempt = use(Attempt)
+  const turn = (path: string, on: boolean) => once(() => attempt(call("PUT", path, { on })))
   const present = [...users].flatMap(([id, devices]) => {
     const profile = profileOf(devices)
     return profile ? { ...profile, id } : []
@@ -62,11 +65,19 @@ export function Members({ me, members }: Community) {
           <ul>
             {list.toSorted((a, b) => a.name.localeCompare(b.name)).map((one) => (
               <Person key={one.id} {...one}>
-                {me.role === "admin" && one.role !== "admin" && (
-                  <button onClick={() => call("PUT", `mods/${one.id}`, { on: one.role !== "mod" })}>
-                    {one.role === "mod" ? "Demote" : "Promote"}
-                  </button>
-                )}
+                <span className="actions">
+                  {me.role === "admin" && one.role !== "admin" && (
+                    <button name="mod" onClick={turn(`mods/${one.id}`, one.role !== "mod")}>
+                      {one.role === "mod" ? "Demote" : "Promote"}
+                    </button>
+                  )}
+                  {one.id !== me.id && (
+                    <button name="block" onClick={turn(`blocks/${one.id}`, !me.blocked.includes(one.id))}>
+                      {me.blocked.includes(one.id) ? "Unblock" : "Block"}
+                    </button>
+                  )}
+                </span>
+                {me.blocked.includes(one.id) && <mark>Blocked</mark>}
               </Person>
             ))}
           </ul>
@@ -79,8 +90,8 @@ export function Members({ me, members }: Community) {
 function Person({ id, name, avatar, role, children }: Member & { children: ReactNode }) {
   const status = useStatuses([id], { permit }).statuses.get(id)!
   return (
-    <li className="person" data-user={id} data-status={status.status}>
-      <span className="avatar" title={WORDS[status.status]}><img src={avatar} alt="" /></span>
+    <li className="person" data-user={id} data-status={status.certain ? status.status : "doubt"}>
+      <span className="avatar"><img src={avatar} alt="" /></span>
       <div>
         <b className={role}>{name}</b>
         <small>{describe(status)}</small>
@@ -91,7 +102,8 @@ function Person({ id, name, avatar, role, children }: Member & { children: React
 }
 
 function describe({ status, certain, text, last_seen, devices = [], idle_devices = [] }: Status) {
-  if (status === "offline" && !certain) return "Perhaps offline"
+  if (status === "unknown" || status === "unreachable") return WORDS[status]
+  if (!certain) return `Perhaps ${status === "dnd" ? "busy" : status}`
   if (status === "offline" && last_seen) return `Last seen ${clock(last_seen)}`
   const isOnPhone = devices.filter((kind) => !idle_devices.includes(kind)).join() === "mobile"
   return [WORDS[status] + (isOnPhone ? " on mobile" : ""), text].filter(Boolean).join(" · ")

@@ -14,16 +14,22 @@ export interface Member extends Profile {
   id: string
 }
 
-export interface Community {
-  gateway: string
-  me: Member & { friends: string[]; has_push: boolean }
-  members: Member[]
-  messages: { id: string; author: string; text: string; at: number }[]
+export interface Post {
+  id: string
+  room: string
+  text: string
 }
 
-export const ROOM = "general"
+export interface Community {
+  gateway: string
+  me: Member & { friends: string[]; rooms: string[]; blocked: string[]; has_push: boolean }
+  members: Member[]
+  messages: (Post & { author: string; at: number })[]
+}
 
-const user = new URLSearchParams(location.search).get("as") ?? "alice"
+export const GENERAL = "general"
+
+export const user = new URLSearchParams(location.search).get("as") ?? "alice"
 const urlOf = (path: string) => `/api/${path}?as=${encodeURIComponent(user)}`
 
 export const token = () => fetch(urlOf("token"))
@@ -31,9 +37,10 @@ export const token = () => fetch(urlOf("token"))
 export const permit = () => fetch(urlOf("permit"))
 
 export async function call<Answer>(method: string, path: string, body?: object): Promise<Answer> {
-  const headers = { "Content-Type": "application/json" }
-  const response = await fetch(urlOf(path), { method, headers, body: JSON.stringify(body) })
-  if (response.ok) return response.json()
-  const { detail } = await response.json().catch(() => ({}))
-  throw new Error(typeof detail === "string" ? detail : response.statusText)
+  const request = { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) }
+  const response = await fetch(urlOf(path), { ...request, signal: AbortSignal.timeout(15_000) }).catch(() => undefined)
+  if (response?.ok) return response.json()
+  const { detail } = (await response?.json().catch(() => undefined)) ?? {}
+  if (typeof detail === "string") throw new Error(detail)
+  throw new Error(response && response.status < 500 ? "The community has refused that." : "The community does not answer.")
 }

@@ -1,9 +1,10 @@
-import { PresenceProvider, useMessage, usePresence, useRoom } from "presence-actors/react"
-import { StrictMode, useCallback, useEffect, useRef, useState } from "react"
+import { PresenceProvider, usePresence } from "presence-actors/react"
+import { StrictMode, useEffect, useRef, useState } from "react"
 import { createRoot } from "react-dom/client"
 
-import { type Community, ROOM, call, permit, token } from "./api"
+import { type Community, GENERAL, token } from "./api"
 import { Chat } from "./Chat"
+import { Attempt, useChanges, useCommunity, useKept } from "./hooks"
 import { Friends, Members } from "./People"
 import { StatusMenu } from "./StatusMenu"
 
@@ -12,38 +13,36 @@ const isPhone = new URLSearchParams(location.search).has("phone") || matchMedia(
 const device = isPhone ? ({ device: "mobile", background: "leave" } as const) : { device: "desktop" }
 
 function App() {
-  const [community, setCommunity] = useState<Community>()
-  const loads = useRef(0)
-  const reload = useCallback(async () => {
-    const number = ++loads.current
-    const loaded = await call<Community>("GET", "community")
-    if (number === loads.current) setCommunity(loaded)
-  }, [])
-  useEffect(() => void reload(), [reload])
+  const { community, loadError, reload } = useCommunity()
+  const [failure, setFailure] = useState("")
+  async function attempt(change: Promise<unknown>) {
+    const problem = await change.then(() => "", (error: Error) => error.message)
+    setFailure(problem)
+    await reload()
+    return !problem
+  }
   return (
-    <PresenceProvider url={community?.gateway} token={token} activity {...device}>
-      {community && <Page community={community} reload={reload} />}
-      <Trouble />
+    <PresenceProvider url={community?.gateway} token={token} {...device}>
+      <Link loadError={loadError} />
+      {failure && <p role="alert">{failure} <button onClick={() => setFailure("")}>Close</button></p>}
+      <Attempt value={attempt}>{community && <Page community={community} reload={reload} />}</Attempt>
     </PresenceProvider>
   )
 }
 
 function Page({ community, reload }: { community: Community; reload: () => void }) {
-  const { client, connected } = usePresence()
-  const { quality } = useRoom(ROOM, { permit }).view
+  const { client } = usePresence()
   const [tab, setTab] = useState("Chat")
-
-  // The page misses this message while it is cut off from the room, so it also reloads afterwards.
-  useMessage(ROOM, "changed", reload, { permit })
-  useEffect(() => {
-    if (connected) reload()
-  }, [connected, quality, reload])
+  const [chosen, setRoom] = useKept("room", GENERAL)
+  const room = community.me.rooms.includes(chosen) ? chosen : GENERAL
+  useChanges(GENERAL, reload)
+  useChanges(room === GENERAL ? null : room, reload)
 
   // Others see a new name or role once this device shows a token and a permit that have it.
   const profile = `${community.me.role} ${community.me.name}`
   const signed = useRef(profile)
   useEffect(() => {
-    if (profile !== signed.current) client?.refresh()
+    if (profile !== signed.current) client?.refresh().catch(console.warn) // The next renewal does it too.
     signed.current = profile
   }, [client, profile])
 
@@ -54,7 +53,7 @@ function Page({ community, reload }: { community: Community; reload: () => void 
         <Friends {...community} />
         <StatusMenu {...community} />
       </aside>
-      <Chat {...community} />
+      <Chat {...community} room={room} onRoom={setRoom} />
       <Members {...community} />
       <nav>
         {TABS.map((one) => (
@@ -65,21 +64,14 @@ function Page({ community, reload }: { community: Community; reload: () => void 
   )
 }
 
-/** Shows a lost connection, and any call that has failed. */
-function Trouble() {
+/** Shows that the session has ended, or that the service or the backend is out of reach. */
+function Link({ loadError }: { loadError?: Error }) {
   const { error, connectionError } = usePresence()
-  const [failure, setFailure] = useState("")
-  useEffect(() => {
-    const show = ({ reason }: PromiseRejectionEvent) => setFailure(reason.message)
-    addEventListener("unhandledrejection", show)
-    return () => removeEventListener("unhandledrejection", show)
-  }, [])
-  const text = error?.message ?? (connectionError ? "Reconnecting…" : failure)
-  return text && (
-    <p role="alert">
-      {text} {text === failure && <button onClick={() => setFailure("")}>Close</button>}
-    </p>
-  )
+  if (error) {
+    return <p role="status">You are signed off: {error.message} <button onClick={() => location.reload()}>Sign in again</button></p>
+  }
+  const text = connectionError ? "Reconnecting…" : loadError && `Not loaded. ${loadError.message}`
+  return text && <p role="status">{text}</p>
 }
 
 createRoot(document.getElementById("root")!).render(<StrictMode><App /></StrictMode>)

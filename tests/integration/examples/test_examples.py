@@ -73,9 +73,8 @@ def test_each_example_is_run() -> None:
     there.remove("sql_table.py")  # Runs in tests/integration/backend/test_sql_table.py.
     there.remove("toy.py")  # Runs in tests/integration/experiments/test_adapters.py.
     there.remove("tables.py")  # Runs in tests/integration/experiments/test_rivals.py.
-    # The chat's backend runs in tests/integration/browser/test_chat.py.
     # `phi.py` is a strategy, and runs in tests/simulation/experiments/test_own_strategy.py.
-    assert there == ALONE.keys() | CLIENTS.keys() | {"backend.py", "chen.py", "phi.py"}
+    assert there == ALONE.keys() | CLIENTS.keys() | {"chen.py", "phi.py"}
 
 
 def test_the_page_on_react_native_shows_the_files_of_its_app() -> None:
