@@ -1,4 +1,4 @@
-"""Runs the desk, and `presence serve` beside it with a throwaway key for each purpose."""
+"""Runs the desk, and `presence serve` beside it."""
 
 import argparse
 import contextlib
@@ -9,7 +9,6 @@ import signal
 import sys
 from pathlib import Path
 from subprocess import PIPE, Popen
-from tempfile import TemporaryDirectory
 
 HERE = Path(__file__).parent
 
@@ -21,15 +20,19 @@ port, data = arguments.port, arguments.data.resolve()
 data.mkdir(parents=True, exist_ok=True)
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 
-with TemporaryDirectory() as folder, contextlib.suppress(KeyboardInterrupt):
-    keys = {name: secrets.token_hex(32) for name in ("TOKEN_KEY", "WEBHOOK_KEY")}
-    for name, key in keys.items():
-        Path(folder, name).touch(mode=0o600)
-        Path(folder, name).write_text(key)
+# Open pages outlast a restart, because the service keeps its port, its keys and its records.
+key_files = {"TOKEN_KEY": data / "token.key", "WEBHOOK_KEY": data / "hook.key"}
+for file in key_files.values():
+    if not file.exists():
+        file.touch(mode=0o600)
+        file.write_text(secrets.token_hex(32))
+keys = {name: file.read_text() for name, file in key_files.items()}
+
+with contextlib.suppress(KeyboardInterrupt):
     # With --stdin, the server ends when this program does.
     serve = [sys.executable, "-m", "presence_actors.cli", "serve", "--json", "--stdin"]
     serve += [f"--port={port + 1}", "--metrics-port=off", "--log-level=error"]
-    serve += [f"--jwt-key-file={folder}/TOKEN_KEY", f"--webhook-key-file={folder}/WEBHOOK_KEY"]
+    serve += [f"--jwt-key-file={data}/token.key", f"--webhook-key-file={data}/hook.key"]
     serve += [f"--webhook=http://127.0.0.1:{port}/api/presence"]
     serve += [f"--origin=http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
     # The service keeps its data beside the tickets, and so remembers whose leave it owes the desk.
@@ -43,4 +46,4 @@ with TemporaryDirectory() as folder, contextlib.suppress(KeyboardInterrupt):
             try:
                 sys.exit(app.wait())
             finally:
-                app.terminate()
+                app.kill()  # Asked to stop, it would wait for the connections of open pages.

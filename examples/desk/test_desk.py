@@ -1,4 +1,4 @@
-"""The desk in Chromium: as its command starts it, and against two nodes with default settings."""
+"""The desk in Chromium behind a slow network: as its command starts it, and against two nodes."""
 
 import asyncio
 import contextlib
@@ -17,8 +17,8 @@ import pytest
 from presence_actors.actors.cluster import Cluster
 from presence_actors.backend import Backend
 from presence_actors.config import ClusterConfig
-from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
+from tests.integration.browser.slow_network import double_click, slow_browser
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
@@ -29,7 +29,7 @@ HERE = Path(__file__).parent
 TOKEN_KEY, WEBHOOK_KEY = "t" * 32, "w" * 32
 #: Those who stay, and how long a reload takes each of them.
 RELOAD_S = {"alice": 1, "bob": 4, "carol": 10}
-#: Runs before the page. Notes the socket in use, and holds the token back as a slow network would.
+#: Runs before the page. Notes the socket in use and all messages, and can hold the token back.
 PROBE = """
 const { WebSocket: Socket, fetch: plainFetch } = window
 window.WebSocket = class extends Socket {
@@ -38,6 +38,12 @@ window.WebSocket = class extends Socket {
     this.addEventListener("message", () => (window.socket = this))
   }
 }
+window.shown = new Set()
+new MutationObserver(() => {
+  for (const one of document.querySelectorAll(".banners p, [data-agent] small, [name=next]")) {
+    shown.add(one.textContent)
+  }
+}).observe(document, { subtree: true, childList: true, characterData: true })
 window.fetch = async (url, options) => {
   const ms = url.startsWith?.("/api/token") ? (sessionStorage.reloadMs ?? 0) - performance.now() : 0
   if (ms > 0) await new Promise((resolve) => setTimeout(resolve, ms))
@@ -84,12 +90,30 @@ class Agent:
         await self.reads(f"[data-agent={agent}]", words, within_s)
 
     async def click(self, selector):
-        await self.reads(selector)
+        await self.reads(f"{selector}:enabled")
         await self.page.click(selector)
 
+    async def lacks(self, selector):
+        await self.page.until(f"{selector} is gone", f"!document.querySelector({selector!r})")
+
+    async def write(self, text):
+        """Type at the end of the reply."""
+        await self.click("textarea:read-write")
+        await self.page.look("document.activeElement.setSelectionRange(1e6, 1e6)")
+        await self.page.say("Input.insertText", text=text)
+
+    async def has_reply(self, text):
+        found = f"document.querySelector('textarea')?.value === {text!r}"
+        await self.page.until(f"{self.name}'s reply is {text!r}", found)
+
     async def take_next(self):
+        shown = "document.querySelector('main > small')?.textContent.slice(0, 4)"
+        await self.reads("[name=next]:enabled")
+        await self.page.look(f"window.before = {shown}")
         await self.click("[name=next]")
-        await self.reads("main li", f"{self.name} took it")
+        await self.page.until("another ticket is open", f"{shown} !== before")
+        await self.reads("main li:last-child", f"{self.name} took it")
+        await self.write("Hello.")
         await self.reads("[data-lock]", "Locked for you")
 
     async def open(self, ticket):
@@ -134,6 +158,9 @@ class DeskFile:
 
     def tickets(self, agent):
         return [one["id"] for one in self.read()["tickets"] if one["agent"] == agent]
+
+    def draft(self, ticket):
+        return next(one.get("draft") for one in self.read()["tickets"] if one["id"] == ticket)
 
     def locks(self):
         """Return the agent, the ticket and the id of each lock."""
@@ -225,9 +252,10 @@ class Office(contextlib.ExitStack):
         self.left_ticket[lock[:2]] = time.time() * 1000
 
     async def move(self, name, ticket):
-        """She opens another ticket, and stays online."""
+        """She stays online, and begins the reply to another ticket."""
         self.note_leaving_ticket(name)
         await self.agents[name].open(ticket)
+        await self.agents[name].write("Hello.")
 
     async def until_locked(self, name, ticket):
         await soon(f"{name} has {ticket}", lambda: ticket in self.file.locked(name))
@@ -332,7 +360,9 @@ async def a_killed_gateway(office):
     await office.agents["grace"].page.look("WebSocket = class {}")  # She must not resume first.
     await asyncio.to_thread(office.cluster.kill_gateway, 1, hard=True)
     await office.leave("grace", Agent.close_tab)
-    await office.leave("henry", Agent.end_shift)
+    # Without the app he cannot end his shift, so only his client signs off.
+    bye = """socket.send('{"type": "bye"}'); WebSocket = class {}"""
+    await office.leave("henry", lambda henry: henry.page.look(bye))
     for name in ("alice", "carol"):
         await office.agents[name].page.until("she is back", "socket.readyState === 1", within_s=60)
     await office.agents["bob"].sees("henry", "Left", within_s=90)
@@ -356,7 +386,7 @@ async def a_bad_day(chromium, tmp_path):
     with Office(tmp_path) as office:
         await asyncio.gather(*map(asyncio.to_thread, (office.start_service, office.start_app)))
         await asyncio.to_thread(wait_until_healthy, office.cluster)
-        async with Chromium(chromium, tmp_path / "profile") as browser:
+        async with slow_browser(chromium, tmp_path / "profile") as (browser, _):
             office.browser = browser
             for name in names:
                 office.agents[name] = await Agent.arrive(browser, office.url, name)
@@ -406,9 +436,20 @@ def the_command(port, folder):
     assert "Traceback" not in errors
 
 
+async def end_of_shift(browser, url, bob):
+    """It ends in both tabs, and a reload does not start another."""
+    second = await Agent.arrive(browser, url, "bob")
+    await bob.end_shift()
+    await second.reads("h1", "Your shift is over")
+    await second.page.look("window.isOld = true; location.reload()")
+    await second.page.until("the new page", "!window.isOld")
+    await second.reads("h1", "Your shift is over")
+    assert await asyncio.to_thread(status_of, f"{url}/api/token?as=bob") == 401
+
+
 async def a_quiet_day(chromium, tmp_path):
     port, file = first_of_free_ports(2), DeskFile(tmp_path)
-    async with Chromium(chromium, tmp_path / "profile") as browser:
+    async with slow_browser(chromium, tmp_path / "profile") as (browser, _):
         with the_command(port, tmp_path) as url:
             await browser.open(url)
             await Agent("nobody", browser).reads("a", "alice")
@@ -426,20 +467,26 @@ async def a_quiet_day(chromium, tmp_path):
             await alice.click("[data-ticket='101']")
             await bob.reads("main [aria-label=alice]")
 
-            # Only he who opened it first may write.
+            # Looking takes no lock. Only he who types first may write.
+            await alice.reads("[data-lock]", "Not locked")
+            await bob.write("We have sent the mail again.")
             await alice.reads("[data-lock]", "Locked for bob")
-            await bob.click("textarea")
-            await bob.page.say("Input.insertText", text="We have sent the mail again.")
             await bob.click("[name=save]")
-            await alice.reads("textarea:disabled", "We have sent the mail again.")
+            await alice.reads("textarea:read-only")
+            await alice.has_reply("We have sent the mail again.")
             assert await asyncio.to_thread(status_of, f"{url}/api/draft?as=alice&id=101") == 409
             await bob.photograph(tmp_path / "desk-wide.png")
             await bob.photograph(tmp_path / "desk-narrow.png", width=375)
 
-            await bob.end_shift()
+            await end_of_shift(browser, url, bob)
             await alice.reads("main", "bob left, so it went to alice")
-            await alice.reads("[data-lock]", "Locked for you", within_s=20)
-            await alice.reads("[data-lock]", "bob had it until")
+            await alice.reads("[aria-label=Yours] [data-ticket='101']", "from bob")
+            await alice.reads("[data-lock]", "Locked for bob, who has left it")
+            await alice.photograph(tmp_path / "desk-handover.png")
+            await alice.reads("[data-lock]", "bob had it until", within_s=20)
+            await alice.reads("[data-lock]", "(signed off)")
+            await alice.write(" Did it arrive?")
+            await alice.reads("[data-lock]", "Locked for you")
             await alice.photograph(tmp_path / "desk-unlocked.png")
             assert alice.page.complaints == bob.page.complaints == []
 
@@ -451,6 +498,104 @@ async def a_quiet_day(chromium, tmp_path):
             await alice.end_shift()
             await soon("the queue has all", lambda: len(file.tickets(None)) == 12, within_s=90)
             await soon("nothing is locked", lambda: not file.locks())
+            await bob.click("[name=start]")
+            await bob.take_next()
+
+
+async def first_steps(alice, file):
+    await double_click(alice.page, "[name=next]")
+    await alice.reads("main > small", "#101")
+    # This second click comes after the answer to the first.
+    await double_click(alice.page, "[name=next]", pause_s=1.5)
+    await alice.reads("main > small", "#102")
+    await alice.reads("[name=next]:enabled")
+    assert file.tickets("alice") == ["101", "102"]
+    shown = {"Starting your shift…", "Take next ticket", "Unknown", "At work"}
+    assert set(await alice.page.look("[...shown]")) == shown
+
+    await alice.page.show(width=375, height=667)
+    await alice.open("112")
+    subject = await alice.page.look("document.querySelector('h3').getBoundingClientRect().toJSON()")
+    assert 0 <= subject["top"] < subject["bottom"] <= 667
+    await alice.page.show(width=1280, height=860)
+
+
+async def failing_saves(alice, file, network):
+    await alice.open("101")
+    network.loses["POST /api/lock"] = "request"
+    await alice.write("one")
+    await alice.reads("[data-lock]", "Asking again")
+    network.loses = {"POST /api/draft": "request"}
+    await alice.reads("[data-lock]", "Locked for you")
+    await alice.click("[name=save]")
+    await alice.reads("[role=alert]", "does not answer")
+    await alice.has_reply("one")
+    await alice.photograph(file.path.with_name("desk-failed-narrow.png"), width=375)
+    await alice.photograph(file.path.with_name("desk-failed.png"))
+
+    await alice.open("102")
+    await alice.has_reply("")
+    await alice.reads("[data-ticket='101']", "not saved")
+    await alice.open("101")
+    await alice.reload(0)
+    await alice.has_reply("one")
+
+    # She types on during a save.
+    network.loses.clear()
+    await alice.click("[name=save]")
+    await alice.write(" two")
+    await alice.reads("[data-saved]", "Not saved. The saved draft is: one")
+    await alice.has_reply("one two")
+    network.loses["POST /api/draft"] = "answer"
+    await alice.click("[name=save]")
+    await alice.reads("[data-saved]", "Saved")
+    assert file.draft("101") == "one two"
+    network.loses.clear()
+
+    await alice.write(" three")
+    await alice.click("[name=discard]")
+    await alice.has_reply("one two")
+    await alice.click("[name=unlock]")
+    await alice.reads("[data-lock]", "Not locked")
+    await alice.lacks("[role=alert]")
+    assert not file.locks()
+
+
+async def a_clumsy_day(chromium, tmp_path):
+    port, file = first_of_free_ports(2), DeskFile(tmp_path)
+    async with slow_browser(chromium, tmp_path / "profile") as (browser, network):
+        with the_command(port, tmp_path) as url:
+            alice = await Agent.arrive(browser, url, "alice")
+            await first_steps(alice, file)
+            await failing_saves(alice, file, network)
+            await alice.page.look("window.isOld = true")
+
+        await alice.write(" four")
+        await alice.reads("[role=status]", "Reconnecting")
+        await alice.sees("alice", "May be at work")
+        await alice.photograph(tmp_path / "desk-down.png")
+        with the_command(port, tmp_path):
+            await alice.sees("alice", "At work", within_s=60)
+            await alice.reads("[data-lock]", "Locked for you")
+            await alice.click("[name=save]")
+            await alice.reads("[data-saved]", "Saved")
+            assert (file.draft("101"), await alice.page.look("isOld")) == ("one two four", True)
+
+            await alice.write(" five")
+            key = (tmp_path / "token.key").read_bytes()
+            with Backend(f"http://127.0.0.1:{port + 1}", key=key) as presence:
+                await asyncio.to_thread(presence.kick, "alice")
+            await alice.reads("[role=status]", "You are signed off")
+            await alice.lacks("[data-status=online]")
+            await alice.photograph(tmp_path / "desk-ended.png", width=375)
+            await alice.click("[role=status] button")
+            await alice.sees("alice", "At work")
+            await alice.has_reply("one two four five")
+            assert [one for one in alice.page.complaints if "'source': 'network'" not in one] == []
+
+
+def test_a_reply_outlasts_failing_saves_and_a_restart(browser_program, tmp_path):  # noqa: F811
+    asyncio.run(a_clumsy_day(browser_program, tmp_path))
 
 
 def test_agents_see_viewers_and_their_tickets_outlive_the_command(browser_program, tmp_path):  # noqa: F811

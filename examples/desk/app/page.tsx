@@ -1,6 +1,6 @@
 import { Avatar } from "@/components/People"
 import { Shift } from "@/components/Shift"
-import { read } from "@/lib/desk"
+import { viewOf } from "@/lib/desk"
 import { agentNamed } from "@/lib/login"
 import { gateways } from "@/lib/presence"
 
@@ -9,7 +9,7 @@ export default async function Page({ searchParams }: PageProps<"/">) {
   if (!me) return <SignIn />
   // A client tries the gateways in order. Without a load balancer, this spreads the agents over them.
   const first = me.charCodeAt(0) % gateways.length
-  return <Shift me={me} gateways={[...gateways.slice(first), ...gateways.slice(0, first)]} initial={read()} />
+  return <Shift me={me} gateways={[...gateways.slice(first), ...gateways.slice(0, first)]} initial={viewOf(me)} />
 }
 
 function SignIn() {

@@ -22,7 +22,8 @@ export function Viewers({ users, view }: Pick<RoomState, "users" | "view">) {
 }
 
 const WORDS = { online: "At work", away: "Away", dnd: "Busy", offline: "Left", unreachable: "Unreachable", unknown: "Unknown" }
-const wordsFor = ({ status, certain }: Status) => (status === "offline" && !certain ? "May have left" : WORDS[status])
+const DOUBTS = { ...WORDS, online: "May be at work", away: "May be away", dnd: "May be busy", offline: "May have left" }
+const wordsFor = ({ status, certain }: Status) => (certain ? WORDS : DOUBTS)[status]
 
 export function Team({ me, desk }: { me: string; desk: Desk }) {
   const { statuses } = useStatuses([...new Set([me, ...Object.keys(desk.agents).sort()])])

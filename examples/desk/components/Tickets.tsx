@@ -1,5 +1,5 @@
 import { useRoom, useRooms } from "presence-actors/react"
-import { useEffect } from "react"
+import type { ReactNode } from "react"
 
 import type { Desk, Ticket } from "@/lib/desk"
 
@@ -8,11 +8,12 @@ import { Viewers } from "./People"
 interface ListProps {
   me: string
   desk: Desk
+  unsaved?: Partial<Record<string, string>>
   openId: string | null
   onOpen: (id: string) => void
 }
 
-export function TicketList({ me, desk: { tickets, locks }, openId, onOpen }: ListProps) {
+export function TicketList({ me, desk: { tickets, locks }, unsaved, openId, onOpen }: ListProps) {
   const { rooms } = useRooms(tickets.map(({ id }) => `ticket:${id}`))
   const groups = {
     Yours: tickets.filter(({ agent }) => agent === me),
@@ -24,11 +25,18 @@ export function TicketList({ me, desk: { tickets, locks }, openId, onOpen }: Lis
       {Object.entries(groups).map(([title, group]) => group.length > 0 && (
         <section key={title} aria-label={title}>
           <h2>{title} · {group.length}</h2>
-          {group.map(({ id, subject, agent }) => {
+          {group.map(({ id, subject, agent, moves }) => {
+            const from = moves.at(-1)?.from
             const room = rooms.get(`ticket:${id}`)
             return (
               <button key={id} data-ticket={id} aria-current={id === openId} onClick={() => onOpen(id)}>
-                <span>{subject}<small>#{id}{agent && <> · <b>{agent}</b></>}{locks[id] && " · locked"}</small></span>
+                <span>
+                  {subject}
+                  <small>
+                    #{id}{agent && <> · <b>{agent}</b></>}{from && <> · from <b>{from}</b></>}
+                    {locks[id] && " · locked"}{unsaved?.[id] !== undefined && " · not saved"}
+                  </small>
+                </span>
                 {room && <Viewers {...room} />}
               </button>
             )
@@ -40,39 +48,25 @@ export function TicketList({ me, desk: { tickets, locks }, openId, onOpen }: Lis
 }
 
 interface OpenProps {
-  me: string
-  desk: Desk
   ticket: Ticket
+  mayTake: boolean
   onTake: (id: string) => void
-  onSave: (draft: string) => void
+  children: ReactNode
 }
 
-const timeOf = (ms: number) => `${new Date(ms).toISOString().slice(11, 19)} UTC`
+export const timeOf = (ms: number) => `${new Date(ms).toISOString().slice(11, 19)} UTC`
 
-export function OpenTicket({ me, desk, ticket, onTake, onSave }: OpenProps) {
+export function OpenTicket({ ticket, mayTake, onTake, children }: OpenProps) {
   // With a meta, the hook joins the room, and the others see this agent on the ticket.
   const room = useRoom(`ticket:${ticket.id}`, { meta: {} })
-  const [holder, isHere] = [desk.locks[ticket.id]?.agent, room.users.has(me)]
-  // Whoever has a free ticket open asks for its lock. A request that fails is repeated with the next load.
-  useEffect(() => {
-    if (isHere && !holder) fetch(`/api/lock?as=${me}&id=${ticket.id}`, { method: "POST" }).catch(() => {})
-  }, [me, ticket, holder, isHere])
-  const release = desk.releases.findLast((one) => one.ticket === ticket.id)
   return (
     <main>
       <small>#{ticket.id} · {ticket.agent ? <>With <b>{ticket.agent}</b></> : "Waiting"}</small>
       <h3>{ticket.subject}</h3>
       <blockquote>{ticket.text}</blockquote>
-      {!ticket.agent && <button name="take" className="primary" onClick={() => onTake(ticket.id)}>Take this ticket</button>}
+      {!ticket.agent && <button name="take" className="primary" disabled={!mayTake} onClick={() => onTake(ticket.id)}>Take this ticket</button>}
       <h2>Reply</h2>
-      <form key={`${ticket.id} ${ticket.draft}`} action={(form) => onSave(`${form.get("draft")}`)}>
-        <textarea name="draft" aria-label="Draft" rows={3} defaultValue={ticket.draft} disabled={holder !== me} />
-        <span data-lock>
-          {holder === me ? "Locked for you" : holder ? <>Locked for <b>{holder}</b></> : "Not locked"}
-          {release && <small><b>{release.agent}</b> had it until {timeOf(release.at)} ({release.reason ?? "never came"})</small>}
-        </span>
-        <button name="save" disabled={holder !== me}>Save draft</button>
-      </form>
+      {children}
       <h2>Viewing now</h2>
       <Viewers {...room} />
       {ticket.moves.length > 0 && <h2>History</h2>}

@@ -19,6 +19,8 @@ export interface Desk {
   tickets: Ticket[]
   /** The newest webhook about each agent. */
   agents: Record<string, { status: string; number: number }>
+  /** Those who have ended their shift, and not started another. */
+  offDuty: string[]
   /** By ticket. Each lock has an id of its own, which is also that of its trigger. */
   locks: Partial<Record<string, { id: string; agent: string }>>
   /** The answer to "why have I lost my lock?" */
@@ -30,7 +32,7 @@ const FILE = process.env.DESK_FILE ?? "desk.json"
 export function read(): Desk {
   const saved = existsSync(/* turbopackIgnore: true */ FILE) ? readFileSync(/* turbopackIgnore: true */ FILE, "utf8") : "{}"
   const tickets = samples.map((sample) => ({ ...sample, agent: null, moves: [] }))
-  return { tickets, agents: {}, locks: {}, releases: [], ...JSON.parse(saved) }
+  return { tickets, agents: {}, offDuty: [], locks: {}, releases: [], ...JSON.parse(saved) }
 }
 
 /** Save all of a change or none of it. Nothing here awaits, so no other request comes between. */
@@ -44,6 +46,14 @@ export function transaction<T>(change: (desk: Desk) => T): T {
 
 /** An agent who is offline with a mark keeps her tickets, but gets no more. */
 export const isAtWork = (desk: Desk, agent: string) => (desk.agents[agent]?.status ?? "offline") !== "offline"
+
+/** What an agent's page shows. */
+export function viewOf(agent: string) {
+  const desk = read()
+  return { ...desk, isAtWork: isAtWork(desk, agent), isOver: desk.offDuty.includes(agent) }
+}
+
+export type DeskView = ReturnType<typeof viewOf>
 
 export function assign(ticket: Ticket, to: string | null) {
   ticket.moves.push({ from: ticket.agent, to, at: Date.now() })

@@ -1,6 +1,7 @@
-import { read } from "@/lib/desk"
+import { viewOf } from "@/lib/desk"
 import { caller } from "@/lib/login"
 
 export function GET(request: Request) {
-  return caller(request) ? Response.json(read()) : new Response("Sign in first.", { status: 401 })
+  const agent = caller(request)
+  return agent ? Response.json(viewOf(agent)) : new Response("Sign in first.", { status: 401 })
 }

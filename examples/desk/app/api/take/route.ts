@@ -12,7 +12,7 @@ export async function POST(request: Request) {
   const open = wanted ? undefined : await occupied()
   const answer = transaction((desk) => {
     // The service reports a leave only after an arrival, so nothing would take this ticket back.
-    if (!isAtWork(desk, agent)) return new Response("The desk has not seen you arrive yet.", { status: 409 })
+    if (!isAtWork(desk, agent)) return new Response("Your shift has not started yet.", { status: 409 })
     const waiting = desk.tickets.filter(({ agent }) => !agent)
     const ticket = waiting.find(({ id }) => (open ? !open.has(`ticket:${id}`) : id === wanted))
     if (!ticket) return new Response(open ? "No ticket is free." : "That ticket is not waiting.", { status: 409 })
