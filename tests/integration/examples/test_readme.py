@@ -1,13 +1,15 @@
 """Runs each code block of the README."""
 
+import asyncio
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.integration.browser.chromium import Chromium
+from presence_actors.backend import AsyncBackend
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
-from tests.integration.examples.reader import ACTIVATE, Reader, code_blocks, stop
+from tests.integration.browser.slow_network import slow_browser
+from tests.integration.examples.reader import Reader, code_blocks, stop
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.node.conftest import js_package, node  # noqa: F401  # fixtures
 from tests.project_files import ROOT
@@ -55,11 +57,12 @@ async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_pro
         reader.saves("src/App.tsx", block_with("useStatuses"))
         reader.saves("push.py", block_with("presence.absent"))
         service, _ = reader.starts(block_with("presence serve"), ready="ws://")
+        assert list(reader.folder.rglob("*.py")) == [reader.folder / "push.py"]
         for name in ("react", "react-dom"):
             (reader.folder / "node_modules" / name).symlink_to(ROOT / "js/node_modules" / name)
         vite = ROOT / "tests/node/node_modules/.bin/vite"
         reader.starts(f"'{vite}' --port 5173", ready="ready in")
-        async with Chromium(browser_program, tmp_path / "profile") as page:
+        async with slow_browser(browser_program, tmp_path / "profile") as (page, _):
 
             async def shows(text):
                 await page.until(text, f"window.root?.firstChild?.textContent === '{text}'")
@@ -68,6 +71,14 @@ async def test_the_page_and_the_backend_see_bob_after_a_real_install(browser_pro
             await shows("bob is offline")
             reader.starts(block_with("presence join"), ready="bob")
             await shows("bob is online")
-            assert reader.runs(ACTIVATE + "python push.py") == "send a push to carol\n"
+            activate = block_with("presence join").splitlines()[0]
+            assert reader.runs(f"{activate}\npython push.py") == "send a push to carol\n"
             stop(service)
             await page.until("doubt", "root.lastChild.textContent === 'carol is offline?'")
+            again = f"{activate}\n{block_with('presence serve').splitlines()[-1]}"
+            await asyncio.to_thread(reader.starts, again, ready="ws://")
+            is_back = "root.firstChild.textContent === 'bob is online'"
+            await page.until("both are back", is_back, within_s=60)
+            async with AsyncBackend(f"http://127.0.0.1:{reader.port}") as presence:
+                await presence.kick("alice")
+            await page.until("the end", "root.textContent.startsWith('No presence: ')")

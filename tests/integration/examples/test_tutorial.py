@@ -5,18 +5,22 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
+from subprocess import Popen
 from typing import NamedTuple, TextIO
 
 import aiohttp
 import pytest
 
+from presence_actors.backend import AsyncBackend
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
 from tests.integration.browser.conftest import browser_program  # noqa: F401  # a fixture
-from tests.integration.examples.reader import ACTIVATE, Reader, code_blocks
+from tests.integration.browser.slow_network import double_click, slow_browser
+from tests.integration.examples.reader import ACTIVATE, Reader, code_blocks, stop
 from tests.integration.nginx import run_nginx
 from tests.integration.serving import Served
 
@@ -39,7 +43,10 @@ class Tutorial(NamedTuple):
 
     url: str
     cluster: Served
+    backend: Popen
     backend_output: TextIO
+    start_service: Callable[[], object]
+    start_backend: Callable[[], object]
 
     async def prints(self, line: str) -> None:
         """Assert the next change that the backend prints."""
@@ -72,13 +79,16 @@ async def followed(folder: Path, *more: str, installs: bool = False) -> AsyncIte
             reader.runs("mkdir -p .venv/bin && touch .venv/bin/activate")
         reader.runs(blocks.make_keys)
         serve = " ".join([blocks.serve.strip(), "--json", "--knob=webhook_debounce=200ms", *more])
-        process, output = reader.starts(ACTIVATE + serve, ready="metrics_urls")
+        start_service = partial(reader.starts, ACTIVATE + serve, ready="metrics_urls")
+        process, output = start_service()
         cluster = Served(process, **json.loads(re.search(r'{"url".*}', output.read_text())[0]))
         reader.saves("backend.py", blocks.backend)
-        _, output = reader.starts(blocks.start_backend, ready="Running on")
+        start_backend = partial(reader.starts, blocks.start_backend, ready="Running on")
+        backend, output = start_backend()
         reader.saves("index.html", blocks.page)
         with output.open() as lines:
-            yield Tutorial(f"http://127.0.0.1:{reader.app_port}", cluster, lines)
+            url = f"http://127.0.0.1:{reader.app_port}"
+            yield Tutorial(url, cluster, backend, lines, start_service, start_backend)
 
 
 def _browser() -> aiohttp.ClientSession:
@@ -118,7 +128,7 @@ async def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
     async with AsyncExitStack() as stack:
         tutorial = await stack.enter_async_context(followed(tmp_path))
         http = await stack.enter_async_context(_browser())
-        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+        page, _ = await stack.enter_async_context(slow_browser(browser_program, tmp_path / "web"))
         await _log_in(page, tutorial)
         await tutorial.prints("ann is online")
         token = await tutorial.token(http, "ben", "banana")
@@ -132,6 +142,69 @@ async def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
         assert [one for one in page.complaints if "'source': 'network'" not in one] == []
         tutorial.cluster.process.terminate()
         await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
+
+
+@pytest.mark.browser
+@pytest.mark.long
+async def test_the_page_says_what_is_wrong_and_recovers_by_itself(
+    browser_program: str,  # noqa: F811  # as above
+    tmp_path: Path,
+) -> None:
+    async with (
+        followed(tmp_path) as tutorial,
+        slow_browser(browser_program, tmp_path / "web") as (page, network),
+    ):
+        reads, is_live = partial(_reads, page), partial(_is_live, page)
+        await page.show(width=375, height=667)
+        await page.open(tutorial.url)
+        await _submit(page, "pear")
+        await reads("answer", "wrong name or password")
+        network.loses["POST /login"] = "request"
+        await _submit(page, "apple")
+        await reads("answer", "No answer. Try again.")
+        assert await page.look("[login.name.value, login.password.value]") == ["ann", "apple"]
+        await page.screenshot(tmp_path / "tutorial-failed.png")
+
+        # She logs in while the service is down.
+        network.loses.clear()
+        await asyncio.to_thread(stop, tutorial.cluster.process)
+        await double_click(page, "#login button")
+        await reads("notice", "Waiting for the presence service…")
+        service, _ = await asyncio.to_thread(tutorial.start_service)
+        await is_live()
+        for pause_s in (0, 1):
+            await page.look("performance.clearResourceTimings()")
+            await double_click(page, "#friends button", pause_s=pause_s)
+            await reads("answer", "ben gets a mail")
+            assert await page.look("performance.getEntriesByType('resource').length") == 1
+
+        await asyncio.to_thread(stop, service)
+        await reads("notice", "Reconnecting…")
+        await page.click("#friends button:last-child")
+        await reads("answer", "cho gets a mail")
+        await page.screenshot(tmp_path / "tutorial-down.png")
+        await asyncio.to_thread(stop, tutorial.backend)
+        await page.click("#friends button")
+        await reads("answer", "No answer. Try again.")
+        await asyncio.to_thread(tutorial.start_backend)
+        await asyncio.to_thread(tutorial.start_service)
+        await is_live()
+        await page.click("#friends button")
+        await reads("answer", "ben gets a mail")
+
+        # Her login expires; then the backend ends her next session.
+        await page.say("Network.clearBrowserCookies")
+        await page.click("#friends button")
+        await _is_signed_off(page)
+        await page.screenshot(tmp_path / "tutorial-ended.png")
+        await _submit(page, "apple")
+        await page.until("the new page", "window.login?.hidden")
+        await is_live()
+        key = (tmp_path / "token.key").read_bytes()
+        async with AsyncBackend(tutorial.cluster.urls, key=key) as presence:
+            await presence.kick("ann")
+        await _is_signed_off(page)
+        assert [one for one in page.complaints if "'source': 'network'" not in one] == []
 
 
 _SLOW_TOKEN = """{
@@ -154,7 +227,7 @@ async def test_the_page_survives_back_and_reloads_behind_nginx(
         html = tmp_path / "index.html"
         html.write_text(re.sub(r"\w+://127.0.0.1:\d+", proxy, html.read_text()))
         http = await stack.enter_async_context(_browser())
-        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+        page, _ = await stack.enter_async_context(slow_browser(browser_program, tmp_path / "web"))
         await _log_in(page, tutorial)
         token = await tutorial.token(http, "ben", "banana")
         ben = await stack.enter_async_context(connect(proxy, token))
@@ -185,10 +258,29 @@ async def test_the_page_survives_back_and_reloads_behind_nginx(
         await ben_sees("offline", "left")
 
 
+async def _reads(page: Chromium, part: str, text: str) -> None:
+    await page.until(text, f"window.{part}?.textContent === {text!r}")
+
+
+async def _is_live(page: Chromium) -> None:
+    is_live = "window.friends?.innerText.includes('ben is') && !notice.textContent"
+    await page.until("the page is live", is_live, within_s=60)
+
+
+async def _is_signed_off(page: Chromium) -> None:
+    await _reads(page, "notice", "You are signed off.")
+    assert await page.look("[login.hidden, friends.checkVisibility()]") == [False, False]
+
+
+async def _submit(page: Chromium, password: str) -> None:
+    await page.until("the form is shown", "document.querySelector('#login:not([hidden])') !== null")
+    await page.look(f"[login.name.value, login.password.value] = ['ann', {password!r}]")
+    await page.click("#login button")
+
+
 async def _log_in(page: Chromium, tutorial: Tutorial) -> None:
     await page.open(tutorial.url)
-    await page.until("the form is shown", "document.querySelector('#login:not([hidden])') !== null")
-    await page.look("[login.name.value, login.password.value] = ['ann', 'apple']; login.submit()")
+    await _submit(page, "apple")
     await page.until("friends are shown", _shows("ben is offline", "cho is offline"))
 
 
