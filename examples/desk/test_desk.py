@@ -472,6 +472,9 @@ async def a_quiet_day(chromium, tmp_path):
             await bob.write("We have sent the mail again.")
             await alice.reads("[data-lock]", "Locked for bob")
             await bob.click("[name=save]")
+            # His own load counts, although the backend's message has begun another.
+            await bob.reads("[name=end]:enabled")
+            await bob.reads("[data-saved]", "Saved", within_s=0)
             await alice.reads("textarea:read-only")
             await alice.has_reply("We have sent the mail again.")
             assert await asyncio.to_thread(status_of, f"{url}/api/draft?as=alice&id=101") == 409

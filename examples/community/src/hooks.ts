@@ -8,13 +8,14 @@ import { type Community, call, permit, user } from "./api"
 /** The backend's data. A load that fails is repeated until one succeeds. */
 export function useCommunity() {
   const [state, setState] = useState<{ community?: Community; loadError?: Error }>({})
-  const loads = useRef(0)
+  const loads = useRef({ begun: 0, shown: 0 }).current
   const reload = useCallback(async () => {
-    const number = ++loads.current
+    const number = ++loads.begun
     const loaded = await call<Community>("GET", "community").catch((error: Error) => error)
-    if (number !== loads.current) return
+    if (number < loads.shown) return // overtaken
+    loads.shown = number
     setState(({ community }) => (loaded instanceof Error ? { community, loadError: loaded } : { community: loaded }))
-  }, [])
+  }, [loads])
   useEffect(() => void reload(), [reload])
   useEffect(() => {
     if (!state.loadError) return

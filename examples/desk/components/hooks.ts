@@ -16,13 +16,15 @@ export async function request(method: string, path: string, body?: string) {
 
 export function useDesk(me: string, initial: DeskView) {
   const [loaded, setLoaded] = useState({ desk: initial, isStale: false })
-  const loads = useRef(0)
+  const loads = useRef({ begun: 0, shown: 0 }).current
   // Not `router.refresh`: while the app is down, that would replace the page with the browser's error.
   const load = useCallback(async () => {
-    const number = ++loads.current
+    const number = ++loads.begun
     const desk = await request("GET", `desk?as=${me}`).then(JSON.parse).catch(() => undefined)
-    if (number === loads.current) setLoaded((last) => ({ desk: desk ?? last.desk, isStale: !desk }))
-  }, [me])
+    if (number < loads.shown) return // overtaken
+    loads.shown = number
+    setLoaded((last) => ({ desk: desk ?? last.desk, isStale: !desk }))
+  }, [me, loads])
   useEffect(() => {
     if (!loaded.isStale) return
     const timer = setTimeout(load, 2000)
