@@ -8,7 +8,6 @@ event loop, use `asyncio.to_thread`. A process can be connected to only one Ray 
 import contextlib
 import json
 import os
-import secrets
 import signal
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -58,6 +57,7 @@ from presence_actors.actors.health.diagnosis import (
 )
 from presence_actors.actors.local import local_ray
 from presence_actors.actors.local.ray_watchdog import RayWatchdog
+from presence_actors.actors.local.start_secret import with_secret
 from presence_actors.actors.local.state_folder import (
     ClusterState,
     StateFolder,
@@ -88,7 +88,6 @@ _SAVE_SECONDS: Final = 3.0
 _TAKE_BACK_SECONDS: Final = 45.0
 _POLL_SECONDS: Final = 0.2
 _RAY_POLL_SECONDS: Final = 0.5
-_LINK_SECRET_BYTES: Final = 32
 #: The default of an argument whose value stays as it is in the running cluster.
 _KEEP: Final[Any] = msgspec.UNSET
 
@@ -190,9 +189,8 @@ class Cluster:
         """Start a cluster like `start`. An empty link secret stands for the default."""
         require_ray()
         config = requested.config.check()
-        link_secret = requested.link_secret.value
-        if not link_secret and config.join:
-            link_secret = find_secret(config, state_dir.parent)
+        needs_secret = config.join and not requested.link_secret.value
+        joined = find_secret(config, state_dir.parent) if needs_secret else b""
         folder = StateFolder(state_dir)
         data_folder = folder.data_folder(config)
         preconditions.require_valid(requested, folder)
@@ -216,8 +214,7 @@ class Cluster:
                 state = ClusterState(config=config, address=str(address), local_ray=ours)
                 cluster = cls(state, folder, watchdog)
                 settings = replace(
-                    requested,
-                    link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
+                    with_secret(requested, folder, joined=joined),
                     ended=folder.read_end(),
                     data_folder=None if data_folder is None else str(data_folder),
                     default_log_folder=str(folder.log_folder()),

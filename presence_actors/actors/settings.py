@@ -77,6 +77,8 @@ class Settings(Portable, frozen=True, kw_only=True):
     #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.
     ended: WallMs | None = None
     remembered: Remembered = Remembered()
+    #: For the links to the console that were made with the secret of an earlier start.
+    console_vouchers: tuple[str, ...] = ()
     #: Every webhook request (`config.webhook`) is signed with each of these keys.
     webhook_keys: tuple[Secret, ...] = ()
     #: The absolute path of the data folder; None if records are kept in memory only.

@@ -33,6 +33,7 @@ class Refusal(msgspec.Struct, frozen=True, kw_only=True):
     target: str | None = None
     request: str | None = None
     origin: str | None = None
+    is_of_console: bool = False
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +51,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     trigger: str | None = None
     room: str | None = None
     reason: str | None = None
+    is_unseen: bool = False
     attempts: int = 1
     accepted: bool
     answer: str
@@ -57,8 +59,8 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_notable(self) -> bool:
-        """Whether it hints at a mistake: it has failed, or its trigger has never seen anybody."""
-        return self.failure is not None or (self.trigger is not None and self.reason is None)
+        """Whether it hints at a mistake: it fails, or its trigger has never seen anybody."""
+        return not self.accepted or self.is_unseen
 
 
 class LatestQuestion(msgspec.Struct, frozen=True):
@@ -78,6 +80,8 @@ class Latest(msgspec.Struct, frozen=True, kw_only=True):
     webhooks: list[Webhook] = []
     #: Whether the seat is a worker that posts webhooks.
     has_receiver: bool = False
+    #: When the seat began to keep them.
+    since: WallMs | None = None
 
 
 _Item = TypeVar("_Item", Refusal, Webhook)

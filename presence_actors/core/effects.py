@@ -114,6 +114,8 @@ class NotifyGone(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     left_at: WallMs | None
     #: When `after` was over.
     at: WallMs
+    #: For consoles, as in `ListedTrigger`.
+    is_unseen: bool = False
 
 
 class Save(msgspec.Struct, frozen=True, tag=True):

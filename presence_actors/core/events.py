@@ -364,6 +364,8 @@ class RefusalSent(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     #: The method and the path of an HTTP request, and the origin of its page.
     request: str = ""
     origin: str = ""
+    #: Whether that request says that it is a console's.
+    is_of_console: bool = False
 
 
 class ClientTurnedAway(msgspec.Struct, frozen=True, tag=True):

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.core.attempts import Refusal, Webhook, newest
-from presence_actors.core.entries import Activities, Meta, entry_ref
+from presence_actors.core.entries import Activities, IntentStatus, Meta, entry_ref
 from presence_actors.core.ids import NodeId, NodeName, UserId, name_of, user_topic, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -140,6 +140,8 @@ class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until: WallMs | None = None
     #: Whether a worker derived this from a row of `gateway`, which has a more exact record.
     is_derived: bool = False
+    #: The device's status afterwards.
+    status: str = ""
 
 
 def describe(recorded: Recorded) -> str:
@@ -263,6 +265,13 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     awaits_clients_until: WallMs | None = None
     activities: list[ExplainedActivity] = []
 
+    @property
+    def may_be_unseen(self) -> bool:
+        """Whether her rooms may not show her, because she is invisible or out of contact."""
+        intent = self.intent
+        is_hidden = intent and intent.status == IntentStatus.INVISIBLE and not intent.is_expired
+        return bool(is_hidden) or self.rule in (StatusRule.UNREACHABLE, StatusRule.NOT_SYNCED)
+
 
 class HeldSession(msgspec.Struct, frozen=True, kw_only=True):
     """A session as its gateway has it."""
@@ -336,6 +345,8 @@ class Transition(msgspec.Struct, frozen=True, kw_only=True):
     gateway: NodeName | None
     #: When the intent that was set expires.
     until: WallMs | None
+    #: The device's own status afterwards, if it is recorded.
+    status: str | None = None
 
 
 class SeatHistory(msgspec.Struct, frozen=True):
@@ -614,4 +625,5 @@ def _transition(standing: Standing, recorded: Recorded) -> Transition:
         device=recorded.device or None,
         gateway=name_of(recorded.gateway) or None,
         until=recorded.until,
+        status=recorded.status or None,
     )

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain, islice
 from typing import Annotated, Generic, TypeVar
 
@@ -23,7 +23,7 @@ from msgspec.structs import asdict, replace
 from presence_actors.core import limits
 from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, room_name
 from presence_actors.core.instants import WallMs
-from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
+from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice, Wait
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
 __all__ = [
@@ -360,23 +360,48 @@ class TriggerWalk(ShardWalk[TriggerQuestion, TriggerSlice]):
         # Triggers outlive a restart, so the wait for clients leaves their list complete.
         super().__init__(replace(sources, awaits_clients=False), question)
         self._limit = limit
-        self._triggers: list[ListedTrigger] = []
-        #: The shard of `last`. The names in the trigger of a forgotten user do not tell it.
-        self.last_shard = question.shard
+        #: Each with its shard, which the names in the trigger of a forgotten user do not tell.
+        self._found: list[tuple[ListedTrigger, ShardId]] = []
+        #: {user of an unseen trigger: whether she has an excuse}, once the gateway has checked.
+        self._excuses: dict[UserId | None, bool] = {None: False}
 
     @property
-    def last(self) -> ListedTrigger | None:
-        """The trigger after which the next page begins, if there may be one."""
-        return self._triggers[-1] if self._is_full else None
+    def last(self) -> tuple[ListedTrigger, ShardId] | None:
+        """The trigger after which the next page begins, if there may be one, and its shard."""
+        return self._found[self._limit - 1] if self._is_full else None
+
+    def unchecked(self) -> list[UserId]:
+        """Return the users of unseen triggers to `excuse`, while any of them is on the page."""
+        users = [one.user if one.is_unseen else None for one, _ in self._found]
+        if all(user in self._excuses for user in users[: self._limit]):
+            return []
+        return [user for user in dict.fromkeys(users) if user and user not in self._excuses]
+
+    def excuse(self, checked: Iterable[UserId], excused: Collection[UserId]) -> None:
+        """Drop the triggers that are notable only because one of the `excused` is unseen."""
+        self._excuses.update({user: user in excused for user in checked})
+        self._drop_excused()
+
+    def _drop_excused(self) -> None:
+        self._found = [
+            (one, shard)
+            for one, shard in self._found
+            if one.waits_for == Wait.WEBHOOK or not self._excuses.get(one.user)
+        ]
 
     def page(self, following: str | None) -> TriggersPage:
         """Return the result, with the name of the next page."""
-        return TriggersPage(triggers=self._triggers, next=following, **asdict(self._doubts()))
+        triggers = [one for one, _ in self._found[: self._limit]]
+        return TriggersPage(triggers=triggers, next=following, **asdict(self._doubts()))
 
     def _gather(self, answer: TriggerSlice) -> None:
-        self._triggers += answer.triggers[: self._limit - len(self._triggers)]
-        self.last_shard = self._question.shard
+        # A worker of release 0.5.0 sends all triggers.
+        wanted = (
+            one for one in answer.triggers if one.is_notable or not self._question.only_notable
+        )
+        self._found += [(one, self._question.shard) for one in wanted]
+        self._drop_excused()
 
     @property
     def _is_full(self) -> bool:
-        return len(self._triggers) == self._limit
+        return len(self._found) >= self._limit

@@ -83,6 +83,15 @@ class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
     #: Why and when she left, as the webhook would say now.
     reason: str | None
     left_at: WallMs | None
+    #: When its `after` is over, if she is gone and stays away.
+    due_at: WallMs | None = None
+    #: Whether it counts although no leave from its room is known, as with a misspelt room.
+    is_unseen: bool = False
+
+    @property
+    def is_notable(self) -> bool:
+        """Whether it hints at a mistake."""
+        return self.is_unseen or self.waits_for == Wait.WEBHOOK
 
 
 class ExplainedTrigger(ListedTrigger, frozen=True, kw_only=True):
@@ -105,6 +114,8 @@ class TriggerQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The last trigger of the previous page, and that of the previous slice.
     after: Place | None = None
     start: Place = ("", "")
+    #: Whether to leave out all but those that hint at a mistake.
+    only_notable: bool = False
 
 
 class TriggerSlice(msgspec.Struct, frozen=True, omit_defaults=True):

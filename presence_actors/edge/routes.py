@@ -445,6 +445,12 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
             Parameter("id", schemas.ID, "Only those with this id."),
             Parameter("user", schemas.ID, "Only those of this user."),
             Parameter("room", schemas.ROOM, "Only those of this room."),
+            Parameter(
+                "notable",
+                schemas.FLAG,
+                "true: only those that cannot be posted, or are unseen although their user is not "
+                f"invisible. Needs the scope `{Scope.EXPLAIN}`.",
+            ),
             Parameter("limit", schemas.LIMIT, "Triggers per page."),
             Parameter("page", schemas.PLACE, "The value of `next` in the previous page."),
         ),
@@ -591,7 +597,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "of each namespace, until it restarts. An operator also gets up to `limit` of callers "
         "without a valid token, such as pages of a wrong origin.",
         scope=Scope.EXPLAIN,
-        query=(_LATEST,),
+        query=(_LATEST, Parameter("notable", schemas.FLAG, "true: without those of consoles.")),
         handler=console.refusals,
     ),
     ApiRoute(
@@ -604,7 +610,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
             Parameter(
                 "notable",
                 schemas.FLAG,
-                "true: only those that have failed, or whose trigger has never seen anybody.",
+                "true: only those that are not accepted, or whose trigger has never seen anybody.",
             ),
         ),
         handler=console.webhooks,

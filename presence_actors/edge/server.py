@@ -6,7 +6,7 @@ import asyncio
 import logging
 import resource
 import socket
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -47,7 +47,7 @@ from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.tcp import is_loopback
-from presence_actors.wire.http_headers import TIME_HEADER
+from presence_actors.wire.http_headers import CONSOLE_HEADER, TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
@@ -94,6 +94,7 @@ class EdgeServer:
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
         summarize_zone: Gathers the same for the console.
+        console_vouchers: Admit the links to the console that were made before this start.
         ask_seats: Asks the gateways and workers of the zone, for explanations and consoles.
         ask_slice: Asks a worker for a slice of the online users.
         gateway_urls: Returns the public URLs of the zone's gateways.
@@ -119,6 +120,7 @@ class EdgeServer:
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
         summarize_zone: Callable[[], Awaitable[ZoneSummary]] | None = None,
+        console_vouchers: Sequence[str] = (),
         ask_seats: AskSeats | None = None,
         ask_slice: AskSlice | None = None,
         gateway_urls: Callable[[], Iterable[str]] = tuple,
@@ -151,6 +153,7 @@ class EdgeServer:
             beat_rates=new_beat_rates(),
             gateway_urls=gateway_urls,
             operator_keys=() if status is None else status.keys,
+            console_vouchers=console_vouchers,
             summarize_zone=summarize_zone,
         )
         upgrades, rooms = Upgrades(driver, cors, lease_ms=lease_ms), Rooms()
@@ -321,6 +324,7 @@ class EdgeServer:
             target=response.target,
             request=path and f"{request.method} {path}",
             origin=request.headers.get("Origin", ""),
+            is_of_console=CONSOLE_HEADER in request.headers,
         )
         self._driver.refusals.note(sent, cause=response.cause)
 

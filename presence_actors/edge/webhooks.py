@@ -31,6 +31,8 @@ __all__ = ["WebhookSender", "body_of"]
 _log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 15.0
+#: Shorter, so that a wrong address can be told from a handler that hangs.
+_CONNECT_S: Final = 14.0
 _REASON_CHARACTERS: Final = 200
 #: How much of an answer is read, and how long its body may take after its headers.
 _BODY_BYTES: Final = 1_024
@@ -137,7 +139,7 @@ class WebhookSender:
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),  # Any limit would be a queue.
-                timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S),
+                timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S, sock_connect=_CONNECT_S),
                 middlewares=[via_proxy],
             )
         try:
@@ -147,6 +149,8 @@ class WebhookSender:
             ) as response:
                 text = await _start_of(response)
                 return msgspec.structs.replace(self._answer_in(response, notify), text=text)
+        except aiohttp.ConnectionTimeoutError:
+            reason = f"no connection within {_CONNECT_S:.0f} s"
         except TimeoutError:
             reason = f"no answer within {_TIMEOUT_S:.0f} s"
         except (aiohttp.ClientError, OSError) as error:
@@ -157,7 +161,7 @@ class WebhookSender:
         self, response: aiohttp.ClientResponse, notify: Notify | NotifyGone
     ) -> NoticeAnswered:
         reason = f"status {response.status}"
-        if _is_accepted(response):
+        if _OK_FIRST <= response.status < _OK_END:
             return NoticeAnswered(notify.shard, notify.id, taken=True, reason=reason)
         pause, wall = response.headers.get("Retry-After", ""), self._clock.now().wall
         return NoticeAnswered(
@@ -169,19 +173,13 @@ class WebhookSender:
         )
 
 
-def _is_accepted(response: aiohttp.ClientResponse) -> bool:
-    return _OK_FIRST <= response.status < _OK_END
-
-
 async def _start_of(response: aiohttp.ClientResponse) -> str:
-    """Return the start of an answer's body as one line. Only a refusal is worth waiting for."""
+    """Return the start of an answer's body as one line. It may come in several packets."""
     data = b""
     with contextlib.suppress(TimeoutError, aiohttp.ClientError, OSError):
-        if _is_accepted(response):
-            data = response.content.read_nowait(_BODY_BYTES)
-        else:
-            async with asyncio.timeout(_BODY_S):
-                data = await response.content.read(_BODY_BYTES)
+        async with asyncio.timeout(_BODY_S):
+            while len(data) < _BODY_BYTES and not response.content.at_eof():
+                data += await response.content.read(_BODY_BYTES - len(data))
     return " ".join(data.decode(errors="replace").split())[:_REASON_CHARACTERS]
 
 

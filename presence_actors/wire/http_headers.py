@@ -8,6 +8,7 @@ from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.validation import FrameRefused, wall_of_seconds
 
 __all__ = [
+    "CONSOLE_HEADER",
     "COST_HEADER",
     "DEADLINE_HEADER",
     "ISSUED_BEFORE_HEADER",
@@ -21,6 +22,8 @@ TIME_HEADER: Final = "Presence-Time"
 #: In a list for the scope `presence:explain`: how many full slices it has read. A console paces
 #: itself by that.
 COST_HEADER: Final = "Presence-Cost"
+#: In each request of a console, so that it can tell its own refusals from those of an app.
+CONSOLE_HEADER: Final = "Presence-Console"
 #: When the caller stops waiting for the answer, by that clock.
 DEADLINE_HEADER: Final = "Presence-Deadline"
 #: In a repeated command: when it was first made, by that clock.

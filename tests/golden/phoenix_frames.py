@@ -77,7 +77,8 @@ def _conversation(version: Version) -> Iterator[tuple[str, bytes]]:
         return dialog.receive(f'[{first},"{ref}","{topic}","{event}",{payload}]')
 
     yield "heartbeat", say(None, "7", "phoenix", "heartbeat", "{}").frames[0]
-    yield "unmatched", say("2", "2", "user:bob", "phx_join", "{}").frames[0]
+    yield "unmatched", say("2", "2", "user:bob", "track", "{}").frames[0]
+    yield "no-room", say("2", "2", "user:bob", "phx_join", "{}").frames[0]
     say("3", "3", _LOBBY, "phx_join", '{"meta":{"mood":"curious"}}')
     dialog.on_message(Ok(id=1))
     yield "joined", dialog.on_message(Ok(id=2)).frames[0]

@@ -86,6 +86,31 @@ class App:
             await client.join(room, permit=permit)
         return client
 
+    async def set_triggers_around_a_mistake(self):
+        """Set one trigger for a misspelt room, among hundreds for which nothing is wrong."""
+        await self.user("ann", "hall")
+        await self.user("ben", "table:ben")
+        await self.kit.set_intent("ivy", "invisible")
+        token = self.kit.token("ivy", join=["lobby", "table-ivy"], visible_in=["table-ivy"])
+        ivy = await self.stack.enter_async_context(connect(self.server.urls[1], token))
+        await asyncio.gather(ivy.join("lobby"), ivy.join("table-ivy"))
+        lea = await self.user("lea", "design")
+        await self.until("/v1/rooms", self.operator_token(), lambda text: "design" in text)
+        await lea.close()
+        await self.until("/v1/rooms", self.operator_token(), lambda text: "design" not in text)
+        for batch in range(10):
+            sound = [(f"{batch}-{number}", "ann", "hall") for number in range(20)]
+            hidden = [(f"{batch}-{number}", "ivy", "lobby") for number in range(3)]
+            await asyncio.gather(
+                *(
+                    self.kit.when_gone(name, user=user, room=room, after_s=600)
+                    for name, user, room in sound + hidden
+                )
+            )
+        await self.kit.when_gone("left", user="lea", room="design", after_s=119)
+        await self.kit.when_gone("offline", user="ivy", after_s=600)
+        await self.kit.when_gone("misspelt", user="ben", room="table-ben", after_s=36 * 3_600)
+
     async def say_hello(self, token):
         """Return the gateway's first frame."""
         url = f"{self.server.urls[1]}/ws"

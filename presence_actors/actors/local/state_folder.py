@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import os
 import tempfile
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,7 @@ LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _GATEWAYS_FILE: Final = "gateways"
 _END_FILE: Final = "last_end"
 _ROLL_FILE: Final = "roll"
+_CONSOLE_LINKS_FILE: Final = "console_links"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. Earlier ones only lack fields, which get their defaults.
 VERSION: Final = 4
@@ -235,6 +237,20 @@ class StateFolder:
             return (self.path / _ROLL_FILE).read_bytes()
         return None
 
+    def note_console_link(self, digest: str, expires_s: int) -> None:
+        """Remember a link to the console, so that later starts admit it until it expires."""
+        links = {**self.read_console_links(), digest: expires_s}
+        with contextlib.suppress(OSError):  # The link still works until the next start.
+            write_secret(self.path / _CONSOLE_LINKS_FILE, msgspec.json.encode(links))
+
+    def read_console_links(self) -> dict[str, int]:
+        """Return {digest: expiry} of the links to the console that have not expired."""
+        with contextlib.suppress(OSError, msgspec.DecodeError):
+            text = (self.path / _CONSOLE_LINKS_FILE).read_bytes()
+            links = msgspec.json.decode(text, type=dict[str, int])
+            return {digest: end for digest, end in links.items() if end > time.time()}
+        return {}
+
     def data_folder(self, config: ClusterConfig) -> Path | None:
         """Return the absolute path of the folder for users' records, or None if there is none."""
         if config.data == NO_DATA:
@@ -254,7 +270,9 @@ class StateFolder:
 
     def forget(self) -> None:
         """Remove all files except the log and what the next start needs, then empty folders."""
-        kept = (_END_FILE, _LOG_FOLDER_FILE, _ROLL_FILE)
+        kept = [_END_FILE, _LOG_FOLDER_FILE, _ROLL_FILE]
+        if self.read_console_links():
+            kept.append(_CONSOLE_LINKS_FILE)
         for path in list(self.path.glob("*")):
             if path.name not in kept and ".sqlite" not in path.name and not path.is_dir():
                 path.unlink(missing_ok=True)

@@ -98,6 +98,7 @@ class HostedGateway(HostedSeat):
             ask_slice=self._ask_for_slice,
             gateway_urls=lambda: [entry.url for entry in process.directory().gateways],
             status=StatusApi(secret.keys, process.health.survey),
+            console_vouchers=settings.console_vouchers,
             pool=_pool(config, secret, process.ray_node),
         )
         self._machine, self._ticker = machine, ticker

@@ -49,7 +49,7 @@ def console(
     The link only reads. Made with the cluster secret, it also shows the machines, and refusals
     without a valid token. Made with --key-file, it shows one namespace and nothing else.
     """
-    from presence_actors.edge.auth.console_tokens import CONSOLE_SCOPES, console_token
+    from presence_actors.edge.auth.console_tokens import CONSOLE_SCOPES, console_token, digest_of
     from presence_actors.signing.claims import NAMESPACE_RULE, is_namespace
     from presence_actors.signing.tokens import mint
 
@@ -65,7 +65,11 @@ def console(
     folder = state_folder_of(zone or configured_zone()) if is_local else None
     if keys := cluster_secret_keys(folder, secret_file):
         now = time.time()
-        token = console_token(keys, namespace, int(now), int(now + ttl_ms / 1_000) + 1)
+        expires_s = int(now + ttl_ms / 1_000) + 1
+        token = console_token(keys, namespace, int(now), expires_s)
+        # A file may have any secret, and a link that this zone refuses must not work later.
+        if folder is not None and secret_file is None:
+            folder.note_console_link(digest_of(token), expires_s)
         shown = f"the namespace {namespace} and the zone's machines"
     elif gateways.key is not None:
         key, scopes = gateways.key, CONSOLE_SCOPES

@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import secrets
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -105,7 +104,7 @@ def serve(
 
 
 def _settings(given: GivenOptions, *, stdin: bool) -> "Settings":
-    from presence_actors.actors.settings import Secret
+    from presence_actors.actors.local.start_secret import with_secret
 
     values = {"nodes": Value(1), **given.values}
     with given.located_errors():
@@ -123,9 +122,8 @@ def _settings(given: GivenOptions, *, stdin: bool) -> "Settings":
     config, folder = settings.config, state_folder_of(given.zone)
     data_folder = folder.data_folder(config)
     return replace(
-        settings,
+        with_secret(settings, folder),
         config=replace(config, port=0 if is_throwaway else config.port, faults=stdin),
-        link_secret=Secret(settings.link_secret.value or secrets.token_bytes(32)),
         data_folder=None if data_folder is None else str(data_folder),
         default_log_folder=None if is_throwaway else str(folder.log_folder()),
     )

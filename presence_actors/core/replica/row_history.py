@@ -52,7 +52,8 @@ class RowHistory:
         self._node = node
         #: A copy of the replicas' markers, since the ring outlives a replica whose shard moves.
         self._markers = Markers()
-        self._ring = TransitionRing(self._markers, WallMs(started_wall(node)))
+        self.started = WallMs(started_wall(node))
+        self._ring = TransitionRing(self._markers, self.started)
         self.webhooks = WebhookLog(name_of(node), self._markers)
 
     def note_markers(self, records: Iterable[Row]) -> None:
@@ -128,6 +129,7 @@ class RowHistory:
             row.holder or live.holder,
             change[1],
             is_derived=bool(row.holder),
+            status=entry_status(live.status).word,
         )
         self._add(row, recorded, now)
 

@@ -17,7 +17,7 @@ __all__ = ["WebhookLog"]
 
 
 class WebhookLog:
-    """Stores the notable webhooks apart. Otherwise the accepted ones would soon push them out."""
+    """Stores those apart that are or were notable. Otherwise the rest would soon push them out."""
 
     def __init__(self, worker: NodeName, markers: Markers) -> None:
         self._worker = worker
@@ -41,12 +41,13 @@ class WebhookLog:
             trigger=gone.trigger if gone else None,
             room=gone.room if gone else None,
             reason=notify.reason,
+            is_unseen=gone is not None and gone.is_unseen,
             attempts=1 if earlier is None else earlier.attempts + 1,
             accepted=answer.taken,
             answer=text,
             failure=text if not answer.taken else earlier.failure if earlier else None,
         )
-        store = self._notable if webhook.is_notable else self._plain
+        store = self._notable if earlier or webhook.is_notable else self._plain
         store.add(namespace, user, notify.id, webhook, since=notify.at)
 
     def erase_forgotten(self, namespace: str) -> None:
@@ -62,5 +63,6 @@ class WebhookLog:
     def latest(self, question: LatestQuestion) -> list[Webhook]:
         """Return the newest webhooks of a namespace."""
         stores = [self._notable] if question.only_notable else [self._plain, self._notable]
-        found = (store.of_tenant(question.namespace) for store in stores)
-        return newest(chain.from_iterable(found), question.limit)
+        found = chain.from_iterable(store.of_tenant(question.namespace) for store in stores)
+        wanted = (one for one in found if one.is_notable or not question.only_notable)
+        return newest(wanted, question.limit)

@@ -278,7 +278,8 @@ class WorkerMachine:
 
     def latest(self, question: LatestQuestion) -> Latest:
         """Return the latest webhooks."""
-        return Latest(webhooks=self._history.webhooks.latest(question), has_receiver=self._notifies)
+        webhooks, since = self._history.webhooks.latest(question), self._history.started
+        return Latest(webhooks=webhooks, has_receiver=self._notifies, since=since)
 
     def triggers(self, question: TriggerQuestion) -> TriggerSlice:
         """Return a slice of a shard's armed triggers."""

@@ -3,13 +3,17 @@
 They derive from the cluster secret, which exists whatever signs users' tokens. Such a token only
 reads over HTTP: one namespace, the refusals of callers without a valid token, and the zone's state.
 A revocation of all tokens of that namespace ends it.
+
+A start that is given no secret makes a new one. So that a link outlasts that, the state folder has
+the digests of the links that still work, and the start signs a *voucher* for each.
 """
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from presence_actors.core.grants import Scope
@@ -18,7 +22,14 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import TokenRefused
 
-__all__ = ["CONSOLE_PREFIX", "CONSOLE_SCOPES", "console_token", "verify_console_token"]
+__all__ = [
+    "CONSOLE_PREFIX",
+    "CONSOLE_SCOPES",
+    "console_token",
+    "digest_of",
+    "verify_console_token",
+    "vouchers_for",
+]
 
 CONSOLE_PREFIX: Final = "console."
 CONSOLE_SCOPES: Final = (Scope.READ, Scope.LIST, Scope.EXPLAIN)
@@ -32,15 +43,28 @@ def console_token(keys: Sequence[bytes], namespace: str, issued_s: int, expires_
     return ".".join([claims, *(_signature(key, claims) for key in keys)])
 
 
-def verify_console_token(token: str, keys: Sequence[bytes]) -> Identity:
+def digest_of(token: str) -> str:
+    """Return a text by which a token can be recognised, but not made."""
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()
+
+
+def vouchers_for(digests: Iterable[str], keys: Sequence[bytes]) -> tuple[str, ...]:
+    """Return the vouchers of earlier tokens. They end with these keys, as a token does."""
+    return tuple(_signature(key, f"earlier {digest}") for digest in digests for key in keys)
+
+
+def verify_console_token(
+    token: str, keys: Sequence[bytes], vouchers: Collection[str] = ()
+) -> Identity:
     """Return the bearer of a token, or raise `TokenRefused`."""
     parts = token.encode(errors="replace").decode("ascii", "replace").split(".", 6)
     claims = ".".join(parts[:4])
-    if not any(
+    is_signed = any(
         hmac.compare_digest(given.encode(), _signature(key, claims).encode())
         for given in parts[4:]
         for key in keys
-    ):
+    )
+    if not (is_signed or any(one in vouchers for one in vouchers_for([digest_of(token)], keys))):
         error = "this link is incomplete, or for another cluster secret; run presence console"
         raise TokenRefused(ErrorCode.UNAUTHORIZED, error)
     if int(parts[1]) <= time.time():

@@ -122,6 +122,7 @@ class Api:
     gateway_urls: Callable[[], Iterable[str]] = tuple
     #: The keys of the cluster secret.
     operator_keys: Sequence[bytes] = ()
+    console_vouchers: Sequence[str] = ()
     summarize_zone: Callable[[], Awaitable[ZoneSummary]] | None = None
     walks: int = 0
     _questions: Counter[str] = field(default_factory=Counter)
@@ -162,7 +163,7 @@ class Api:
         if token is not None and token.startswith(CONSOLE_PREFIX):
             if request.method not in ("GET", "HEAD"):
                 raise TokenRefused(ErrorCode.UNAUTHORIZED, "the token of a console only reads")
-            identity = verify_console_token(token, self.operator_keys)
+            identity = verify_console_token(token, self.operator_keys, self.console_vouchers)
             return Call(self, request, identity, is_operator=True)
         identity = self._identity(request, token, allow_anonymous=scope is Scope.READ)
         # Without a key, whoever reaches the gateway is everybody.

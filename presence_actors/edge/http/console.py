@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import chain
-from typing import Final
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from presence_actors.core.attempts import Latest, LatestQuestion, Refusal, Webhook, newest
 from presence_actors.core.commands import CheckAccess
@@ -16,6 +16,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import RECENT_PER_TENANT_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.http.calls import Call
+from presence_actors.edge.http.notable import excused_among, wants_notable
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import Unavailable
@@ -28,8 +29,6 @@ from presence_actors.wire.peer import (
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = ["Bearer", "LatestRefusals", "LatestWebhooks", "bearer", "refusals", "webhooks", "zone"]
-
-_FLAGS: Final = {"true": True, "false": False}
 
 
 class Bearer(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +49,7 @@ class LatestRefusals(msgspec.Struct, frozen=True):
 
     refusals: list[Refusal]
     unanswered: list[NodeName]
+    since: WallMs | None
 
 
 class LatestWebhooks(msgspec.Struct, frozen=True):
@@ -58,6 +58,7 @@ class LatestWebhooks(msgspec.Struct, frozen=True):
     webhooks: list[Webhook]
     has_receiver: bool
     unanswered: list[NodeName]
+    since: WallMs | None
 
 
 async def bearer(call: Call) -> web.Response:
@@ -85,17 +86,23 @@ async def refusals(call: Call) -> web.Response:
     # A flood of forged tokens must not push the tenant's own out of the answer.
     own = newest((refusal for refusal in found if refusal.namespace), question.limit)
     others = newest((refusal for refusal in found if not refusal.namespace), question.limit)
-    return answer(LatestRefusals(newest([*own, *others], len(found)), _unanswered(answers)))
+    listed = newest([*own, *others], len(found))
+    return answer(LatestRefusals(listed, _unanswered(answers), _since(answers)))
 
 
 async def webhooks(call: Call) -> web.Response:
     """Answer with the latest webhooks."""
     question = _question(call)
-    answers = await _ask(call, WEBHOOKS_SUBJECT, question)
+    # Those that turn out to have an excuse must not push the others out of the answer.
+    limit = RECENT_PER_TENANT_MAX if question.only_notable else question.limit
+    answers = await _ask(call, WEBHOOKS_SUBJECT, replace(question, limit=limit))
     given = [*filter(None, answers.values())]
-    found = newest(chain.from_iterable(one.webhooks for one in given), question.limit)
+    found = newest(chain.from_iterable(one.webhooks for one in given), limit)
+    excused = await excused_among(call, (one.user for one in found if one.is_unseen))
+    found = [replace(one, is_unseen=False) if one.user in excused else one for one in found]
+    found = [one for one in found if one.is_notable or not question.only_notable][: question.limit]
     has_receiver = any(one.has_receiver for one in given)
-    return answer(LatestWebhooks(found, has_receiver, _unanswered(answers)))
+    return answer(LatestWebhooks(found, has_receiver, _unanswered(answers), _since(answers)))
 
 
 async def zone(call: Call) -> web.Response:
@@ -112,18 +119,18 @@ async def zone(call: Call) -> web.Response:
 
 
 def _question(call: Call) -> LatestQuestion:
-    query = call.request.query
-    only_notable = _FLAGS.get(query.get("notable", "false"))
-    if only_notable is None:
-        raise FrameRefused(ErrorCode.BAD_FRAME, "notable must be true or false")
-    limit = min(limit_of(query.get("limit")), RECENT_PER_TENANT_MAX)
-    return LatestQuestion(call.identity.namespace, limit, call.is_operator, only_notable)
+    limit = min(limit_of(call.request.query.get("limit")), RECENT_PER_TENANT_MAX)
+    return LatestQuestion(call.identity.namespace, limit, call.is_operator, wants_notable(call))
 
 
 async def _ask(call: Call, subject: str, question: LatestQuestion) -> dict[NodeName, Latest | None]:
     await call.run(CheckAccess())  # It refuses a revoked token.
     answers = await call.api.ask_zone(subject, encode_latest_question(question))
     return {name: decode_latest(one) for name, one in answers.items()}
+
+
+def _since(answers: Mapping[NodeName, Latest | None]) -> WallMs | None:
+    return max((one.since for one in answers.values() if one and one.since), default=None)
 
 
 def _unanswered(answers: Mapping[NodeName, Latest | None]) -> list[NodeName]:

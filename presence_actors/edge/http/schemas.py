@@ -13,6 +13,7 @@ from presence_actors.core.attempts import Refusal, Webhook
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
+from presence_actors.core.triggers import ExplainedTrigger, ListedTrigger
 from presence_actors.core.views import ProcessSummary
 from presence_actors.edge.http.console import LatestRefusals, LatestWebhooks
 from presence_actors.edge.http.responses import Failure
@@ -133,12 +134,21 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         user="Null, like `namespace`, unless a token with the right signature has named her.",
         target="For a missing permission: the topic in which `action` is forbidden.",
         request="The method and the path, if an HTTP request or an upgrade was refused.",
+        is_of_console="Whether that request had the header `Presence-Console`.",
     ),
     Webhook: _meanings(
         at="When its latest attempt ended.",
         status="Of a change of status, like `number`. A trigger has `trigger` and `room` instead.",
         answer="The status and the start of the app's latest answer, or why there was none.",
         failure="The same of the latest attempt that has failed, if any has.",
+        is_unseen="Whether its trigger has fired although no leave from its room was known.",
+    ),
+    **dict.fromkeys(
+        (ListedTrigger, ExplainedTrigger),
+        _meanings(
+            due_at="When its `after` is over, if she is gone and stays away.",
+            is_unseen="Whether it counts although no leave from its room is known.",
+        ),
     ),
     ProcessSummary: _meanings(
         state="`ready`, `syncing`, `silent`, or why its gateway takes no clients.",
@@ -148,7 +158,10 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     ),
     **dict.fromkeys(
         (LatestRefusals, LatestWebhooks),
-        _meanings(unanswered="The servers that have not answered, whose part is missing."),
+        _meanings(
+            unanswered="The servers that have not answered, whose part is missing.",
+            since="The latest start of a server, which has lost what it had before.",
+        ),
     ),
     OnlineCount: _COMPLETENESS,
     **dict.fromkeys((OnlinePage, RoomsPage, TriggersPage), _COMPLETENESS | _NEXT),

@@ -17,6 +17,7 @@ from presence_actors.core.shared.triggers import trigger_key
 from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.http.calls import Call
+from presence_actors.edge.http.notable import USERS_AT_ONCE, excused_among, wants_notable
 from presence_actors.edge.http.online import ask_slices, walked, walking
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
@@ -75,6 +76,7 @@ async def page(call: Call) -> web.Response:
         id=identifier(query["id"], what="id") if "id" in query else None,
         user=UserId(identifier(query["user"], what="user")) if "user" in query else None,
         room=room_topic(query["room"], what="room") if "room" in query else None,
+        only_notable=wants_notable(call),
     )
     find, limit, shard = FindSources(), limit_of(query.get("limit")), None
     if "page" in query:
@@ -87,7 +89,10 @@ async def page(call: Call) -> web.Response:
         question = replace(question, shard=sources.first if shard is None else shard)
         walk = TriggerWalk(sources, question, limit=limit)
         await ask_slices(call.api, walk, TRIGGERS_SUBJECT, TriggerSlice)
-    following = None if walk.last is None else _page_after(walk.last, walk.last_shard)
+        while question.only_notable and (users := walk.unchecked()[:USERS_AT_ONCE]):
+            walk.excuse(users, await excused_among(call, users))
+            await ask_slices(call.api, walk, TRIGGERS_SUBJECT, TriggerSlice)
+    following = None if walk.last is None else _page_after(*walk.last)
     return walked(call, walk, walk.page(following))
 
 

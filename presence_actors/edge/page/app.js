@@ -2,19 +2,21 @@
 //
 // A view is a function of that place and of a signal, which ends its feeds. It returns its `title`,
 // a `draw` that builds it anew from their latest answers, and perhaps a `banner` of doubt.
+// It is drawn only while there is contact, so no view needs to know of that.
 
-import { Feed, noteGateways, service, useToken } from "./api.js"
+import { ageOf, contact, gatewayTime, signIn } from "./contact.js"
 import { byId, make, setText, update } from "./elements.js"
+import { oldestReading } from "./feed.js"
 import { refusals, triggers, webhooks } from "./lists.js"
 import { overview } from "./overview.js"
-import { hrefOf, joined, moment, said } from "./parts.js"
+import { hrefOf, joined, moment, said, span } from "./parts.js"
 import { rooms } from "./rooms.js"
 import { user } from "./user.js"
 import { zone } from "./zone.js"
 
 const TABS = { "": "Overview", refusals: "Refusals", webhooks: "Webhooks", triggers: "Triggers", zone: "Machines" }
 const VIEWS = new Map(Object.entries({ refusals, webhooks, triggers, zone }))
-const LINKS = { connecting: "connecting", live: "connected", lost: "reconnecting" }
+const LINKS = { connecting: "connecting", live: "connected", lost: "no contact", locked: "" }
 const DRAW_MS = 100
 const TYPING_MS = 250
 
@@ -25,7 +27,8 @@ const namedRooms = (/[?&]rooms=([^&]*)/.exec(location.search)?.[1] ?? "").split(
 let place = {}
 let view = null
 let viewing = new AbortController()
-let signedIn = new AbortController()
+/** When the data that is drawn was read, by this browser's clock. Null while none is. */
+let drawnAt = null
 
 function viewOf(signal) {
   if (place.user) return user(place, signal)
@@ -42,29 +45,13 @@ function navigate() {
     history.replaceState(null, "", hrefOf(rest))
     return signIn(token)
   }
-  if (document.activeElement !== byId("search")) byId("search").value = place.search ?? ""
   viewing.abort()
   viewing = new AbortController()
-  view = service.bearer && viewOf(viewing.signal)
+  view = contact.bearer && viewOf(viewing.signal)
+  drawnAt = null
+  byId("last").hidden = true
   document.title = [view?.title, "Presence console"].filter(Boolean).join(" · ")
   draw()
-}
-
-function signIn(token, problem = "") {
-  useToken(token)
-  signedIn.abort()
-  signedIn = new AbortController()
-  byId("token-form").hidden = Boolean(service.token)
-  setText(byId("token-error"), problem)
-  const then = (bearer) => {
-    const isFirst = !service.bearer
-    service.bearer = bearer
-    noteGateways(bearer.gateways)
-    if (isFirst) navigate()
-  }
-  if (service.token) new Feed("v1/token", { signal: signedIn.signal, everyMs: 10_000, then })
-  else byId("token").focus()
-  navigate()
 }
 
 // --- drawing -------------------------------------------------------------------------------------
@@ -79,26 +66,55 @@ const fill = (id, ...children) => update(byId(id), [...make("div", children).chi
 function draw() {
   clearTimeout(drawing)
   drawing = 0
-  const { bearer, link, token } = service
-  const banner = view?.banner?.() ?? ""
+  const { state, bearer, cause } = contact
+  const isLive = state === "live"
+  const banner = isLive ? view?.banner?.() ?? "" : state === "lost" ? lostText() : ""
   byId("banner").hidden = !banner
   setText(byId("banner"), banner)
-  document.body.classList.toggle("partial", Boolean(banner))
-  // What was last seen stays, but looks stale.
-  document.body.classList.toggle("stale", link === "lost")
-  byId("link").hidden = !token
-  byId("link").dataset.state = link
-  setText(byId("link"), LINKS[link])
+  document.body.className = isLive && banner ? "live partial" : state
+  byId("link").hidden = state === "locked"
+  byId("link").dataset.state = state
+  setText(byId("link"), LINKS[state])
+  const opensForm = byId("token-form").hidden && state === "locked"
+  byId("token-form").hidden = state !== "locked"
+  if (opensForm) byId("token").focus()
+  setText(byId("token-error"), state === "locked" ? cause : "")
   byId("search-form").hidden = !bearer
   fill("tabs", bearer && tabs())
-  fill("view", view?.draw())
+  if (isLive) drawView()
+  else putViewAway()
+  setText(byId("age"), isLive ? `read ${span(ageOf(drawnAt))} ago` : "")
   fill("where", bearer && where(bearer))
+}
+
+function lostText() {
+  const { heardAt, cause } = contact
+  const since = heardAt ? ` since ${moment(gatewayTime(heardAt))}` : ""
+  return `No contact${since}. ${cause} This page knows nothing of the present, and keeps trying.`
+}
+
+function drawView() {
+  byId("last").hidden = true
+  byId("last-view").replaceChildren()
+  fill("view", view?.draw())
+  drawnAt = oldestReading()
+}
+
+/** Keep the last picture as it is, grey and folded away under its time. */
+function putViewAway() {
+  if (drawnAt !== null && view) {
+    byId("last-view").replaceChildren(...byId("view").childNodes)
+    setText(byId("last-time"), `How it was at ${moment(gatewayTime(drawnAt))}`)
+    Object.assign(byId("last"), { hidden: false, open: false })
+  }
+  drawnAt = null
+  fill("view")
 }
 
 function tabs() {
   const isElsewhere = place.user || place.room || (namedRooms.length && !Object.keys(place).length)
   const current = isElsewhere ? null : VIEWS.has(place.view) ? place.view : ""
-  return Object.entries(TABS).filter(([name]) => name !== "zone" || service.bearer.is_operator).map(([name, title]) =>
+  return Object.entries(TABS).filter(([name]) => name !== "zone" || contact.bearer.is_operator).map(([name, title]) =>
     make("a", { href: hrefOf({ view: name || "overview" }), "aria-current": name === current && "page" }, title))
 }
 
@@ -106,12 +122,17 @@ const where = ({ namespace, gateway, expires }) => joined([
   ["Namespace ", said("b", namespace)],
   ["gateway ", make("b", { id: "gateway" }, gateway)],
   expires && `this token works until ${moment(expires)}`,
-  service.hasKey && make("button", { type: "button", id: "forget-token" }, "Use another token"),
+  contact.hasOwnToken && make("button", { type: "button", id: "forget-token" }, "Use another token"),
 ])
 
 // --- input ---------------------------------------------------------------------------------------
 
 let typing = 0
+function showSearch() {
+  clearTimeout(typing)
+  byId("search").value = place.search ?? ""
+}
+
 function search() {
   clearTimeout(typing)
   const href = hrefOf({ view: "overview", search: byId("search").value.trim() })
@@ -146,12 +167,16 @@ addEventListener("keydown", (event) => {
 })
 addEventListener("hashchange", () => {
   navigate()
+  showSearch()
   // The link that had the focus is gone, unless it is a tab.
   if (document.activeElement === document.body) byId("view").focus({ preventScroll: true })
   scrollTo(0, 0)
 })
 
-service.onChange = drawSoon
-service.onRefused = (message) => service.hasKey && signIn(null, message)
+addEventListener("visibilitychange", draw)
+
+contact.onChange = drawSoon
+contact.onBearer = navigate
 setInterval(() => document.hidden || drawSoon(), 1_000)
-signIn(service.token)
+signIn()
+showSearch()

@@ -1,10 +1,11 @@
 // The first screen: what needs a look, who is online, and the occupied rooms.
 
-import { Feed, may, now, pathOf, service } from "./api.js"
+import { contact, may, now } from "./contact.js"
 import { make } from "./elements.js"
+import { Feed, pathOf } from "./feed.js"
 import {
-  card, code, counted, empty, eventList, faces, isUnseen, linkTo, loaded, membersOf, needs, number, peopleTable,
-  refusalLine, roomLink, roomName, said, silenceText, tile, triggerLine, troubleLine, userLink, webhookLine,
+  RESTART_TEXT, byStatusAndName, card, code, counted, empty, eventList, faces, linkTo, loaded, membersOf, needs, number, peopleTable,
+  refusalLine, roomLink, roomName, said, silenceText, sinceWords, spellingHint, tile, triggerLine, troubleLine, userLink, webhookLine,
 } from "./parts.js"
 
 const PEOPLE_MAX = 50
@@ -30,11 +31,11 @@ export function overview(place, signal) {
     if (isPlain) feeds.count = new Feed(() => feeds.people.data?.next && feeds.rooms.data && "v1/online/count", { signal, isList: true })
   }
   if (isPlain && may("explain")) {
-    feeds.refusals = new Feed(pathOf("refusals", { limit: FINDINGS_MAX }), { signal })
+    feeds.refusals = new Feed(pathOf("refusals", { limit: FINDINGS_MAX, notable: true }), { signal })
     feeds.webhooks = new Feed(pathOf("webhooks", { limit: FINDINGS_MAX, notable: true }), { signal, everyMs: 3_000 })
-    feeds.triggers = list("triggers", { limit: 50 }, { everyMs: 4_000 })
+    feeds.triggers = list("triggers", { limit: FINDINGS_MAX, notable: true }, { everyMs: 5_000 })
   }
-  if (isPlain && service.bearer.is_operator) feeds.zone = new Feed("v1/zone", { signal, everyMs: 4_000 })
+  if (isPlain && contact.bearer.is_operator) feeds.zone = new Feed("v1/zone", { signal, everyMs: 4_000 })
   return {
     title: search ? `Search: ${search}` : "",
     banner: () => bannerOf(feeds.people?.data),
@@ -56,7 +57,7 @@ function bannerOf(page) {
   if (!page || page.complete) return ""
   if (page.silent.length) return silenceText(page.silent, page.as_of)
   if (page.missing.length) return `No replica answers for ${counted(page.missing.length, "shard")}, so some users and rooms are missing.`
-  return "The service has restarted, and its clients may still return. Until then, absent users are unknown, not offline."
+  return RESTART_TEXT
 }
 
 /** Return {status: number of users}, or null while that is unknown. */
@@ -72,14 +73,16 @@ function tiles(feeds) {
   const counts = countsOf(feeds)
   const of = (status) => (counts ? number(counts[status] ?? 0) : "…")
   const zone = feeds.zone?.data
-  const isCertain = feeds.people.data?.complete && (zone?.offline_is_certain ?? true)
+  // Undefined while an answer is missing, unless the other one already has a doubt.
+  const answers = [feeds.people.data?.complete, feeds.zone ? zone?.offline_is_certain : true]
+  const isCertain = answers.includes(false) ? false : answers[0] && answers[1]
   const ready = zone?.processes.filter(({ state }) => state === "ready").length
   return make("section.tiles", { "aria-label": "Numbers" },
     tile("online", of("online"), "online"),
     tile("away", of("away"), "away"),
     tile("dnd", of("dnd"), "do not disturb"),
     tile("unreachable", of("unreachable"), "unreachable", counts?.unreachable > 0 && "doubt"),
-    feeds.people.data ? tile("certain", isCertain ? "certain" : "not certain", "offline statuses", isCertain ? "good" : "doubt") :
+    isCertain !== undefined ? tile("certain", isCertain ? "certain" : "not certain", "offline statuses", isCertain ? "good" : "doubt") :
       tile("certain", "…", "offline statuses"),
     feeds.zone && tile("nodes", zone ? `${ready} of ${zone.processes.length}` : "…", "nodes ready",
       zone && ready < zone.processes.length && "bad"))
@@ -91,12 +94,25 @@ function findings({ refusals, webhooks, triggers, zone }) {
     ["zone", zone?.data?.troubles.slice(0, FINDINGS_MAX).map(troubleLine)],
     ["refusals", refusals.data?.refusals.filter(isNew).map(refusalLine)],
     ["webhooks", webhooks.data?.webhooks.filter(isNew).map(webhookLine)],
-    ["triggers", triggers.data?.triggers.filter((one) => one.room && isUnseen(one)).slice(0, FINDINGS_MAX).map((one) => triggerLine(one))],
+    ["triggers", triggers.data?.triggers.map((one) => triggerLine(one, spellingHint()))],
   ].filter(([, lines]) => lines?.length)
   if (groups.length) return card("findings", "Needs a look", eventList("findings", groups.map(([, lines]) => lines)))
-  const words = `Nothing needs a look: no refusal and no failed webhook in the last ${FINDING_MS / 60_000} minutes.`
-  return make("section.card.calm", { "data-key": "calm" }, loaded(refusals, () => make("p", words)))
+  const lacking = [refusals, webhooks, triggers, zone].find((feed) => feed && !feed.data)
+  return make("section.card.calm", { "data-key": "calm" }, loaded(lacking ?? refusals, () => make("p", calmText(refusals.data, webhooks.data, triggers.data))))
 }
+
+function calmText(refusals, webhooks, triggers) {
+  if (refusals.unanswered.length || webhooks.unanswered.length || !triggers.complete) return "Servers are out of contact, so problems may be missing here."
+  const since = Math.max(refusals.since, webhooks.since)
+  const when = now() - since < FINDING_MS ? sinceWords(since) : `in the last ${FINDING_MS / 60_000} minutes`
+  return `Nothing needs a look: no refusal and no failing webhook ${when}.`
+}
+
+/** A list of several pages comes in no order, and a sorted page would pass for the top of it. */
+const isWhole = (page, isLater) => !page.next && !isLater
+const UNSORTED = "in no order; search to find one"
+const noneOf = (isComplete, isLater, none) =>
+  (!isComplete ? empty("None is known now.", "Some may be missing, since this view is partial.") : isLater ? empty("There are no more.") : none)
 
 const pager = (place, name, next) => (next || place[name]) && make("p.pager",
   place[name] && linkTo({ ...place, [name]: "" }, "First page"), next && linkTo({ ...place, [name]: next }, "Next page"))
@@ -107,10 +123,13 @@ function peopleCard(feeds, place) {
   if (!feeds.people) return card("people", "Online", byName, needs("list"))
   const none = search ? empty(["Nobody online has ", said("b", search), " in her name."], "Invisible users are never listed.") :
     empty("Nobody is online.", "Open your app, or run ", code("presence join lobby --as bob"), ". This page updates by itself.")
-  const total = feeds.count && feeds.people.data?.next && feeds.count.data?.count
-  const note = total && make("small", `${PEOPLE_MAX} of ${number(total)}`)
-  return card("people", ["Online", note], byName, loaded(feeds.people, ({ users, next }) =>
-    [users.length ? peopleTable(users) : none, pager(place, "people", next)]))
+  const isPart = feeds.people.data && !isWhole(feeds.people.data, place.people)
+  const total = feeds.count?.data?.count
+  const note = isPart && make("small", total > 0 && `${PEOPLE_MAX} of ${number(total)}, `, UNSORTED)
+  return card("people", ["Online", note], byName, loaded(feeds.people, ({ users, next, complete }) => [
+    users.length ? peopleTable(isPart ? users : users.toSorted(byStatusAndName)) : noneOf(complete, place.people, none),
+    pager(place, "people", next),
+  ]))
 }
 
 function roomsCard({ rooms, members }, place) {
@@ -126,8 +145,10 @@ function roomsCard({ rooms, members }, place) {
   const none = search ? empty(["No occupied room has ", said("b", search), " in its name."]) :
     empty("No room is occupied.", "A room appears when a client calls ", code('join("lobby")'), ".")
   const byCount = (left, right) => right.users - left.users || left.room.localeCompare(right.room, [], { numeric: true })
-  return card("occupied", "Rooms", byName, loaded(rooms, (page) => [
-    page.rooms.length ? make("ul.rooms", { id: "rooms" }, page.rooms.toSorted(byCount).map(line)) : none,
+  const isPart = rooms.data && !isWhole(rooms.data, place.rooms)
+  return card("occupied", ["Rooms", isPart && make("small", UNSORTED)], byName, loaded(rooms, (page) => [
+    page.rooms.length ? make("ul.rooms", { id: "rooms" }, (isPart ? page.rooms : page.rooms.toSorted(byCount)).map(line)) :
+      noneOf(page.complete, place.rooms, none),
     pager(place, "rooms", page.next),
   ]))
 }

@@ -1,6 +1,6 @@
 // Draws what several views of the console have in common.
 
-import { now } from "./api.js"
+import { Refused, now } from "./contact.js"
 import { clock, face, make } from "./elements.js"
 
 /** Users in doubt come first, so that a long list cannot hide them. */
@@ -33,6 +33,12 @@ export function span(ms) {
   return `${Math.floor(seconds / 86400)} d`
 }
 
+/** Return a length of time without rounding, such as "1 min 59 s". */
+export function duration(ms) {
+  const parts = [[Math.floor(ms / 86_400_000), "d"], [Math.floor(ms / 3_600_000) % 24, "h"], [Math.floor(ms / 60_000) % 60, "min"], [ms % 60_000 / 1000, "s"]]
+  return parts.filter(([count]) => count).map((part) => part.join(" ")).join(" ") || "0 s"
+}
+
 /** Return a time of day, with its date unless that is today. */
 export function moment(wallMs) {
   const isToday = new Date(wallMs).toDateString() === new Date(now()).toDateString()
@@ -63,6 +69,11 @@ export function silenceText(silent, asOf) {
     "but that cannot be seen from here."
 }
 
+export const RESTART_TEXT = "The service has restarted, and its clients may still return. Until then, absent users are unknown, not offline."
+
+/** Return how far back the refusals or webhooks of these answers reach, as part of a sentence. */
+export const sinceWords = (since) => (since ? `since the last start or restart, at ${moment(since)}` : "in the memory of any server")
+
 // --- links ---------------------------------------------------------------------------------------
 
 export const hrefOf = (place) => `#${new URLSearchParams(Object.entries(place).filter(([, value]) => value))}`
@@ -83,13 +94,13 @@ export const code = (text) => make("code", text)
 export const needs = (scope) => empty(`This needs a token with the scope presence:${scope}.`,
   "The link of ", code("presence console"), " has it.")
 
-/** Draw the answer of a feed, or why there is none. An error does not hide an earlier answer. */
-export function loaded(feed, draw) {
-  const error = feed.error && make("p.problem", said("span", feed.error.message))
-  if (!feed.data || feed.error?.isFinal) return error ?? make("p.empty.faint", "Loading…")
-  const { unanswered = [] } = feed.data
+/** Draw the answer of a feed, or why there is none. A refusal does not hide an answer that is still current. */
+export function loaded({ data, error }, draw) {
+  const problem = error && make("p.problem", said("span", error.message))
+  if (!data) return problem ?? make("p.empty.faint", "Loading…")
+  const { unanswered = [] } = data
   const missing = unanswered.length > 0 && make("p.doubt", `No answer from ${unanswered.join(", ")}, so their part is missing.`)
-  return [error, missing, draw(feed.data)]
+  return [error instanceof Refused && problem, missing, draw(data)]
 }
 
 /** Return a table whose cells carry their headings, for the layout of a phone. */
@@ -124,9 +135,9 @@ export function portrait(user, status) {
   return picture
 }
 
-/** Return the table of users. Each is a status, which may have `rooms` and `profiles` as well. */
+/** Return the table of users, in their order. Each is a status, which may have `rooms` and `profiles` as well. */
 export function peopleTable(people, { withRooms = false } = {}) {
-  const rows = people.toSorted(byStatusAndName).map((person) => {
+  const rows = people.map((person) => {
     const { user, status, emoji, text, devices = [], idle_devices: idle = [], profiles = [] } = person
     const name = make("span.name", userLink(user), said("i", [emoji, text].filter(Boolean).join(" ")),
       make("span.profiles", profiles.map((profile) => said("span", profile))), activityLines(person.activities))
@@ -179,6 +190,7 @@ export function refusalLine(refusal) {
     refusal.at, toned(isLoad ? "warn" : "bad", refusal.code.replaceAll("_", " ")), said("span", message), [
       user ? userLink(user) : !namespace && "no known user",
       request && said("span", request),
+      refusal.is_of_console && "from a console",
       origin && !isOwnPage && ["from ", said("span", origin)],
       `at ${gateway}`,
       count > 1 && `${number(count)} times since ${moment(refusal.first_at)}`,
@@ -189,21 +201,21 @@ function hintFor(failure) {
   if (/^status 40[13]/.test(failure)) return "Check that your app has the key of --webhook-key-file, and that its route needs no login."
   if (/^status (404|405|3\d\d)/.test(failure)) return "Check the path in --webhook. Redirects are not followed."
   if (failure.startsWith("status 5")) return "Your app's handler has failed; its log should say why."
-  return failure.startsWith("status") ? "" : "Check that your app runs at the address of --webhook."
+  if (failure.startsWith("no answer")) return "Your app's handler takes too long. Let it answer first, and do slow work afterwards."
+  return /^(no connection|ClientConnector(DNS)?Error)/.test(failure) ? "Check that your app runs at the address of --webhook." : ""
 }
 
-const neverSeen = ({ user, room }) => [user ? said("b", user) : "Nobody", user ? " was never seen " : " was seen ",
-  room ? ["in ", said("b", roomName(room))] : "online", " since the trigger was set.",
-  room ? " Do your page and your trigger spell the room alike?" : " Is that the id in the user's token?"]
+const neverSeen = ({ user, room }) => [user ? [said("b", user), " was never"] : "Nobody was", " seen in ", said("b", roomName(room)), "."]
+export const spellingHint = () => make("span.hint", "Do your page and your trigger spell the room alike?")
 
 export function webhookLine(webhook) {
   const { user, room, trigger, status, reason, accepted, answer, failure, attempts } = webhook
-  const isUnseen = trigger !== null && reason === null
+  const isUnseen = webhook.is_unseen
   const subject = trigger === null ? [userLink(user), ` is ${status}`] :
     ["trigger ", said("b", trigger), user && [" of ", userLink(user)], room && [" in ", roomLink(room)]]
   const pill = !accepted ? toned("bad", "webhook failed") : isUnseen ? toned("warn", "trigger fired") : toned("good", "accepted")
   const what = !accepted ? [answer.startsWith("status") ? "Your app answered " : "", said("samp", answer), make("span.hint", hintFor(answer))] :
-    isUnseen ? neverSeen(webhook) : [subject, " ", said("samp.faint", answer)]
+    isUnseen ? [neverSeen(webhook), spellingHint()] : [subject, " ", said("samp.faint", answer)]
   return event(webhook.worker + webhook.id, webhook.at, pill, what, [
     (!accepted || isUnseen) && subject,
     reason && `reason ${reason}`,
@@ -213,9 +225,6 @@ export function webhookLine(webhook) {
   ])
 }
 
-/** Return whether a trigger counts although nobody has left, as with a misspelt room. */
-export const isUnseen = (trigger) => !["leave", "webhook"].includes(trigger.waits_for) && trigger.reason === null && trigger.outcome !== "cancelled"
-
 function triggerState(trigger) {
   const { user, room, outcome, waits_for: wait } = trigger
   if (outcome) return { accepted: "Fired, and accepted by your app", cancelled: "Cancelled" }[outcome] ?? outcome
@@ -223,18 +232,19 @@ function triggerState(trigger) {
   return !user ? "Waits until the room is empty" : room ? "Waits for the user to leave the room" : "Waits for the user to go offline"
 }
 
-/** `rooms` are those that its user is in, if known. */
-export function triggerLine(trigger, rooms = []) {
+/** `hint` says why its user may not have been seen. Only a caller that knows more than the trigger has one. */
+export function triggerLine(trigger, hint = null) {
   const { id, user, room, outcome, reason, left_at: leftAt } = trigger
+  const cause = trigger.is_unseen && trigger.waits_for !== "webhook" && hint
   const pill = outcome ? toned("plain", outcome) : trigger.waits_for === "webhook" ? toned("bad", "no webhook") :
-    isUnseen(trigger) ? toned("warn", "trigger counts") : trigger.waits_for === "leave" ? toned("good", "armed") : toned("plain", "counts")
-  const elsewhere = room && rooms.length > 0 && make("span.hint", "This user is now in ", chips(rooms))
+    cause ? toned("warn", "trigger counts") : trigger.waits_for === "leave" ? toned("good", "armed") : toned("plain", "counts")
   return event(JSON.stringify([id, user, room]), trigger.ended_at ?? trigger.set_at, pill,
-    isUnseen(trigger) ? [neverSeen(trigger), elsewhere] : triggerState(trigger), [
+    cause ? [neverSeen(trigger), cause] : triggerState(trigger), [
       ["trigger ", said("b", id), user && [" of ", userLink(user)], room && [" in ", roomLink(room)]],
-      `after ${span(trigger.after_ms)}`,
+      `after ${duration(trigger.after_ms)}`,
+      trigger.due_at && `due at ${moment(trigger.due_at)}`,
       reason === "erased" && !user && !room ? "its user was forgotten" : reason && `left ${leftAt ? moment(leftAt) : "in a restart"} (${reason})`,
-      isUnseen(trigger) && triggerState(trigger).toLowerCase(),
+      cause && triggerState(trigger).toLowerCase(),
     ])
 }
 

@@ -1,10 +1,11 @@
 // Some rooms as they change: their members, and a log of who comes and goes. This is /?rooms=.
 
-import { Feed, may, now, pathOf } from "./api.js"
+import { may, now } from "./contact.js"
 import { clock, isolated, make } from "./elements.js"
+import { Feed, pathOf } from "./feed.js"
 import {
-  activityLines, card, code, empty, faces, fieldsText, groupedByUser, inDoubt, membersOf, number, peopleTable, roomLink,
-  roomName, said, silenceText, silentWords, statusOfEntries, statusPill, userLink,
+  RESTART_TEXT, activityLines, byStatusAndName, card, code, empty, faces, fieldsText, groupedByUser, inDoubt, membersOf, number,
+  peopleTable, roomLink, roomName, said, silenceText, silentWords, statusOfEntries, statusPill, userLink,
 } from "./parts.js"
 import { RoomStream } from "./stream.js"
 import { zonesCard } from "./zone.js"
@@ -35,7 +36,7 @@ export function rooms(names, signal) {
       for (const change of changes.slice(-EVENTS_MAX)) log.noteChange(room, change)
       // Otherwise one who leaves before the next reading of statuses would not be listed as offline.
       for (const { previous } of changes) if (previous && seen.size < PEOPLE_MAX) seen.add(previous.key)
-      log.noteSilence(viewsOf(stream).flatMap(({ silent = [] }) => silent))
+      log.noteRooms(stream.open)
     },
   })
   const statuses = new Feed(() => statusesPath(stream, seen), {
@@ -46,19 +47,19 @@ export function rooms(names, signal) {
     title: names.join(", "),
     banner: () => bannerOf(stream),
     draw() {
+      if (!stream.open.length) return null
       const frames = new Map(statuses.data?.users.map((frame) => [frame.user, frame]))
       const { node, zones = [] } = stats.data?.machine ?? {}
       return make("div.columns", peopleCard(stream, frames), make("div.side",
-        card("followed", "Rooms", make("ul.rooms", { id: "rooms" }, [...stream.rooms].map(([topic, room]) => roomLine(room, stream.refused.has(topic))))),
+        card("followed", "Rooms", make("ul.rooms", { id: "rooms" }, stream.open.map(roomLine))),
         zones.length > 0 && zonesCard(node.split("/")[0], zones),
         card("stream", ["What happens", make("small", "newest first")], log.draw())))
     },
   }
 }
 
-const openRooms = (stream) => [...stream.rooms].filter(([topic]) => !stream.refused.has(topic)).map(([, room]) => room)
-const viewsOf = (stream) => openRooms(stream).map(({ view }) => view)
-const entriesOf = (stream) => openRooms(stream).flatMap(({ name, entries }) => [...entries.values()].map((entry) => ({ ...entry, room: name })))
+const isInterrupted = ({ isKnown, isCurrent }) => isKnown && !isCurrent
+const entriesOf = (stream) => stream.open.flatMap(({ name, entries }) => [...entries.values()].map((entry) => ({ ...entry, room: name })))
 
 function statusesPath(stream, seen) {
   const present = new Set(entriesOf(stream).map(({ key }) => key))
@@ -71,17 +72,20 @@ function statusesPath(stream, seen) {
 }
 
 function bannerOf(stream) {
-  const partial = viewsOf(stream).filter(({ quality }) => quality === "partial")
+  const views = stream.open.map(({ view }) => view)
+  const partial = views.filter(({ quality, silent }) => quality === "partial" || silent?.length)
   const asOf = Math.min(...partial.map((view) => view.as_of ?? Infinity))
   return [
     stream.error?.message,
     ...[...stream.refused.values()].map((message) => `Refused: ${isolated(message)}.`),
+    stream.open.some(isInterrupted) && "This page is not getting all changes now, so members show as unreachable.",
+    views.some((view) => view.quality === "starting" && !partial.includes(view)) && RESTART_TEXT,
     partial.length > 0 && silenceText(partial.flatMap(({ silent = [] }) => silent), Number.isFinite(asOf) && asOf),
   ].filter(Boolean).join(" ")
 }
 
 function peopleCard(stream, frames) {
-  const doubted = new Set(viewsOf(stream).flatMap(({ unreachable = [] }) => unreachable))
+  const doubted = new Set(stream.open.flatMap((room) => room.doubted))
   const groups = groupedByUser(entriesOf(stream))
   const people = [...groups].map(([user, entries]) => {
     // The entries are newer than a status, which may also be missing.
@@ -90,12 +94,14 @@ function peopleCard(stream, frames) {
     const derived = { status, devices: [...new Set(entries.map(({ device }) => device))], since: Math.min(...entries.map(({ since }) => since)) }
     // Each device and room may have its own profile.
     const profiles = [...new Set(entries.flatMap(({ profile }) => (profile ? fieldsText(profile) : [])))].sort()
-    const isUsable = frame && frame.status !== "unknown" && frame.status !== "offline"
+    const isUsable = frame && frame.status !== "unknown" && frame.status !== "offline" && (!inDoubt(status) || inDoubt(frame.status))
     return { ...derived, ...(isUsable && frame), user, profiles, rooms: [...new Set(entries.map(({ room }) => room))].sort() }
   })
-  const shown = people.sort((left, right) => inDoubt(right.status) - inDoubt(left.status)).slice(0, PEOPLE_MAX)
+  const shown = people.sort(byStatusAndName).slice(0, PEOPLE_MAX)
   const offline = [...frames.values()].filter(({ user, status }) => status === "offline" && !groups.has(user))
-  const none = () => empty("Nobody is here.", "Open your app, or run ", code(`presence join ${openRooms(stream)[0]?.name ?? "ROOM"} --as bob`), ".")
+  const none = () => (stream.open.every(({ isComplete }) => isComplete) ?
+    empty("Nobody is here.", "Open your app, or run ", code(`presence join ${stream.open[0].name} --as bob`), ".") :
+    empty(stream.open.some(({ isKnown }) => isKnown) ? "No member is known now." : "Loading…"))
   return card("people", ["Members", people.length > PEOPLE_MAX && make("small", `${PEOPLE_MAX} of ${number(people.length)}`)],
     people.length ? peopleTable(shown, { withRooms: true }) : none(),
     offline.length > 0 && [make("h2.later", "Offline"), make("ul.offline", { id: "offline" },
@@ -108,13 +114,13 @@ function offlineLine(frame) {
   return make("li", { "data-key": user }, userLink(user), statusPill(frame), make("small", note), activityLines(frame.activities))
 }
 
-function roomLine({ name, entries, view, isKnown, count }, isRefused) {
-  const members = isRefused ? [] : membersOf(entries.values(), new Set(view.unreachable))
+function roomLine({ name, entries, view, doubted, isKnown, isComplete, count }) {
+  const members = membersOf(entries.values(), new Set(doubted))
   const unreachable = members.filter(({ status }) => inDoubt(status)).length
-  const doubt = view.quality !== "complete" && !isRefused && (unreachable ? `and ${unreachable} unreachable` : view.quality)
+  const doubt = unreachable && count === null ? `and ${unreachable} unreachable` : view.quality !== "complete" && view.quality
   return make("li", { "data-key": name },
-    make("p", roomLink(name), make("span.count", number(count ?? members.length - unreachable)), doubt && make("span.doubt", doubt)),
-    members.length ? faces(members, FACES_MAX) : make("span.faint", isRefused ? "refused" : isKnown ? "empty" : "loading"))
+    make("p", roomLink(name), isKnown && make("span.count", number(count ?? members.length - unreachable)), doubt && make("span.doubt", doubt)),
+    members.length ? faces(members, FACES_MAX) : make("span.faint", isComplete ? "empty" : isKnown ? "not known" : "loading"))
 }
 
 // --- the log -------------------------------------------------------------------------------------
@@ -125,6 +131,7 @@ class Log {
   #count = 0
   /** {zone: its line} while it is silent. */
   #silent = new Map()
+  #isInterrupted = false
   /** {user: the last status other than unknown or unreachable} */
   #statuses = new Map()
 
@@ -147,15 +154,25 @@ class Log {
     }
   }
 
+  noteRooms(open) {
+    if (open.some(isInterrupted) !== this.#isInterrupted) {
+      this.#isInterrupted = !this.#isInterrupted
+      if (this.#isInterrupted) this.#add("lost", "this page has lost contact, so changes are missing here")
+      else this.#add("back", "this page has contact again")
+    }
+    this.#noteSilence(open.map(({ view }) => view))
+  }
+
   /** Log one line when a partition starts and one when it ends, however many users it affects. */
-  noteSilence(silent) {
-    const zones = silentWords(silent)
+  #noteSilence(views) {
+    const zones = silentWords(views.flatMap(({ silent = [] }) => silent))
     for (const [zone, words] of zones) {
       if (!this.#silent.has(zone)) this.#silent.set(zone, this.#add("lost", [words], " cannot be heard: its people are unreachable"))
       else if (words.startsWith("zone ")) this.#silent.get(zone).parts[0] = [words]
     }
     for (const [zone, line] of this.#silent) {
-      if (zones.has(zone)) continue
+      // A gateway that starts has not noticed any silence yet.
+      if (zones.has(zone) || views.some(({ quality }) => quality === "starting")) continue
       this.#add("back", line.parts[0], " is heard again")
       this.#silent.delete(zone)
     }

@@ -1,10 +1,11 @@
 // One user: all that `presence explain` knows, with her transitions on a line of time.
 
-import { Feed, may, now, pathOf } from "./api.js"
+import { may } from "./contact.js"
 import { make } from "./elements.js"
+import { Feed, pathOf } from "./feed.js"
 import {
-  activityLines, card, chips, counted, empty, eventList, fieldsText, joined, loaded, moment, needs, portrait,
-  refusalLine, said, silenceText, span, statusPill, toned, triggerLine, webhookLine,
+  RESTART_TEXT, activityLines, card, chips, counted, empty, eventList, fieldsText, joined, loaded, moment, needs, portrait,
+  refusalLine, roomName, said, silenceText, span, spellingHint, statusPill, toned, triggerLine, webhookLine,
 } from "./parts.js"
 
 const LANES_MAX = 8
@@ -12,8 +13,7 @@ const LANES_MAX = 8
 const SPAN_MS_MIN = 30_000
 /** What a session is after a transition. Those that are not listed leave it as it is. */
 const PHASES = new Map(Object.entries({
-  online: "connected resumed moved active",
-  away: "idle",
+  connected: "connected resumed moved active idle status_set",
   grace: "connection_lost lease_expired drained closed lingering",
   unreachable: "awaited unreachable",
   ended: "grace_over http_lease_expired bye kicked revoked ended gateway_lost retired",
@@ -36,30 +36,42 @@ export function user({ user: name }, signal) {
   const feed = new Feed(pathOf("explain", { user: name }), { signal })
   return {
     title: name,
-    banner: () => (feed.data?.silent.length ? silenceText(feed.data.silent, feed.data.shown.as_of) : ""),
+    banner: () => feed.data && bannerOf(feed.data),
     draw: () => loaded(feed, drawUser),
   }
 }
+
+const bannerOf = ({ silent, shown, awaits_clients_until: awaited }) => (silent.length ? silenceText(silent, shown.as_of) : awaited && RESTART_TEXT)
 
 const head = (shown, ...lines) => make("div.who", portrait(shown.user, shown.status), make("div",
   make("h2", said("span", shown.user), statusPill(shown), said("small", [shown.emoji, shown.text].filter(Boolean).join(" "))),
   lines, activityLines(shown.activities)))
 
 function drawUser(data) {
-  const { because, entries, refusals, triggers, webhooks } = data
-  const rooms = [...new Set(entries.flatMap((entry) => entry.rooms ?? []))]
+  const { because, entries, refusals, triggers } = data
+  // Hers may have fired while she was invisible in its room.
+  const webhooks = data.webhooks.map((one) => ({ ...one, is_unseen: one.is_unseen && !isInvisible(data) }))
   const sentence = `${because[0].toUpperCase()}${because.slice(1)}.`
   return [
     make("section.card", head(data.shown, make("p", { id: "because" }, sentence), make("p.faint", joined(factsOf(data))))),
     refusals.length > 0 && card("refused", "Refusals", eventList("refusals", refusals.map(refusalLine))),
     triggers.length > 0 && card("armed", ["Triggers", data.has_older_triggers && make("small", "without the oldest")],
-      eventList("triggers", triggers.toReversed().map((trigger) => triggerLine(trigger, rooms)))),
+      eventList("triggers", triggers.toReversed().map((trigger) => triggerLine(trigger, trigger.is_unseen && whyUnseen(trigger, data))))),
     make("div.columns", historyCard(data), make("div.side",
-      card("sessions", "Sessions", entries.length ? make("ul", entries.map(session)) :
+      card("sessions", "Sessions", entries.length ? make("ul", entries.map((entry) => session(entry, data.at))) :
         empty("No session.", "If you expect one, compare the spelling with the sub in her token.")),
       data.activities.length > 0 && card("doing", "Activities from your backend", data.activities.map(activity)),
       webhooks.length > 0 && card("posted", "Webhooks", eventList("webhooks", webhooks.map(webhookLine))))),
   ]
+}
+
+const isInvisible = ({ intent }) => intent?.status === "invisible" && !intent.is_expired
+
+/** Return why she is not seen in the room of a trigger, if her sessions tell. */
+function whyUnseen({ room }, data) {
+  const rooms = [...new Set(data.entries.flatMap((entry) => entry.rooms ?? []))].map(roomName)
+  if (!rooms.includes(roomName(room))) return rooms.length > 0 && [spellingHint(), make("span.hint", "This user is now in ", chips(rooms))]
+  return isInvisible(data) && make("span.hint", "She is there, but invisible. That counts as gone, unless her token has the room in keep or visible_in.")
 }
 
 function factsOf({ shown, intent, restrictions, awaits_clients_until: awaited, rule, gateway }) {
@@ -79,7 +91,7 @@ function factsOf({ shown, intent, restrictions, awaits_clients_until: awaited, r
 const activity = ({ name, data, until, offline, is_shown: isShown }) => make("div", activityLines({ [name]: data }),
   make("small", joined([`until ${moment(until)}`, offline && "also while offline", !isShown && "not shown"])))
 
-function session(entry) {
+function session(entry, at) {
   const { device, status, rooms, last_heard: heard, unreachable_since: lost } = entry
   const profiles = [["profile", entry.profile], ...Object.entries(entry.room_profiles)].filter(([, its]) => Object.keys(its).length)
   return make("li", { "data-key": entry.ref + entry.gateway },
@@ -87,18 +99,20 @@ function session(entry) {
       entry.decides && make("small", "decides")),
     make("p.details", joined([
       STATES[entry.state]?.(entry) ?? entry.state, `at ${entry.gateway}`, `began ${moment(entry.since)}`,
-      heard && `heard ${span(now() - heard)} ago`, lost && `unreachable since ${moment(lost)}`,
+      heard && `heard ${span(at - heard)} ago`, lost && `unreachable since ${moment(lost)}`,
       !entry.is_replicated && "not at the replica yet", `ref ${entry.ref}`,
     ])),
     rooms && (rooms.length ? chips(rooms) : make("small", "in no room")),
+    entry.visible_in.length > 0 && make("p.details", "While invisible, visible in ", chips(entry.visible_in)),
     make("span.profiles", profiles.map(([where, profile]) => said("span", `${where} · ${fieldsText(profile)}`))),
     activityLines(entry.activities))
 }
 
 // --- the line of time ----------------------------------------------------------------------------
 
-function phaseAfter({ reason, text }) {
-  return reason === "status_set" ? text.split(" ").at(-1) : PHASES.get(reason)
+function phaseAfter({ reason, status }) {
+  const phase = PHASES.get(reason)
+  return phase === "connected" ? status ?? phase : phase
 }
 
 function historyCard(data) {
@@ -112,8 +126,7 @@ function historyCard(data) {
   return card("history", ["Transitions", note], timeline(data), make("ol.log", { id: "transitions" }, rows.toReversed()))
 }
 
-function timeline({ transitions, refusals, entries }) {
-  const end = now()
+function timeline({ transitions, refusals, entries, at: end }) {
   const first = Math.min(transitions[0].at, ...refusals.map(({ at }) => at))
   const start = Math.min(first, end - SPAN_MS_MIN)
   const share = (at) => Math.min(1, (at - start) / (end - start)).toFixed(4)
@@ -135,6 +148,6 @@ function timeline({ transitions, refusals, entries }) {
   // The list below says the same in words.
   return make("div.timeline", { "aria-hidden": "true" }, sessions, others,
     refusals.length > 0 && lane("refusals", refusals.map(({ at, message }) => dot(at, message, "bad"))),
-    make("div.lane.axis", make("span"), make("div", make("span", moment(start)), make("span", moment((start + end) / 2)), make("span", "now"))),
+    make("div.lane.axis", make("span"), make("div", make("span", moment(start)), make("span", moment((start + end) / 2)), make("span", moment(end)))),
     make("p.key", key))
 }

@@ -1,11 +1,12 @@
 // The operator's view: troubles with their remedies, machines and nodes, and the other zones.
 
-import { Feed, service } from "./api.js"
+import { contact } from "./contact.js"
 import { clock, make } from "./elements.js"
+import { Feed } from "./feed.js"
 import { card, code, empty, eventList, loaded, number, said, table, tile, toned, troubleLine } from "./parts.js"
 
 export function zone(_place, signal) {
-  if (!service.bearer.is_operator) {
+  if (!contact.bearer.is_operator) {
     const why = empty("Machines are for operators.", "Run ", code("presence console"), " where the service was started, or give it ", code("--secret-file"), ".")
     return { title: "Machines", draw: () => card("list", "Machines", why) }
   }

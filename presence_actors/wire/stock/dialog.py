@@ -33,9 +33,10 @@ from presence_actors.wire.stock.frames import JOIN, NO_QUIRKS, Frame, Quirks, Ve
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["ChannelDialog", "VerifyPermit", "no_permits", "unmatched_topic"]
+__all__ = ["ChannelDialog", "VerifyPermit", "no_permits", "without_prefix"]
 
 _CONTROL_TOPIC: Final = "phoenix"
+_QUOTED_CHARACTERS: Final = 80
 
 #: Returns the permit with this text, or raises `FrameRefused`.
 VerifyPermit = Callable[[str], Permit]
@@ -46,8 +47,14 @@ def no_permits(_text: str) -> Permit:
     raise FrameRefused(ErrorCode.FORBIDDEN, "this connection takes no permits")
 
 
-def unmatched_topic() -> FrameRefused:
-    """Return the refusal of a topic that is no room, or that the client has not joined."""
+def without_prefix(topic: str, prefix: str) -> FrameRefused:
+    """Return the refusal of a join whose topic is no room."""
+    error = f"unmatched topic {topic[:_QUOTED_CHARACTERS]!r}; begin it with {prefix!r}"
+    return FrameRefused(ErrorCode.BAD_FRAME, error)
+
+
+def _unmatched_topic() -> FrameRefused:
+    """Return the refusal of a topic that the client has not joined."""
     return FrameRefused(ErrorCode.NOT_JOINED, "unmatched topic")
 
 
@@ -151,7 +158,7 @@ class ChannelDialog(ABC):
         try:
             if frame.topic == _CONTROL_TOPIC:
                 if frame.event != "heartbeat":
-                    raise unmatched_topic()
+                    raise _unmatched_topic()
                 # Supabase's Python client sends no ref, but still expects a reply.
                 return self._channels.accept(frame)
             if frame.event == JOIN:
@@ -163,7 +170,7 @@ class ChannelDialog(ABC):
             if frame.event == "phx_leave":
                 return self._leave(frame, channel)
             if channel is None:
-                raise unmatched_topic()
+                raise _unmatched_topic()
             return self._push(frame, channel)
         except FrameRefused as refused:
             return self._channels.refuse(frame, refused, channel)

@@ -19,7 +19,7 @@ from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import Err, Set, Sub, Unset, Unsub
 from presence_actors.wire.stock.channels import Channel, Introduction, Turn
 from presence_actors.wire.stock.claims import checked_meta, fields_of
-from presence_actors.wire.stock.dialog import ChannelDialog, unmatched_topic
+from presence_actors.wire.stock.dialog import ChannelDialog, without_prefix
 from presence_actors.wire.stock.frames import Frame
 from presence_actors.wire.validation import ROOM, FrameRefused, room_topic
 
@@ -57,7 +57,7 @@ class PhoenixDialog(ChannelDialog):
 
     def _join(self, frame: Frame) -> Turn:
         if not frame.topic.startswith(ROOM):
-            raise unmatched_topic()
+            raise without_prefix(frame.topic, ROOM)
         room = room_topic(frame.topic)
         params = fields_of(frame.payload, "the payload of a join")
         meta = checked_meta(params.get("meta", self._claims.meta))

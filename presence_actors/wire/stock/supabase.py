@@ -52,7 +52,7 @@ from presence_actors.wire.stock.dialog import (
     ChannelDialog,
     VerifyPermit,
     no_permits,
-    unmatched_topic,
+    without_prefix,
 )
 from presence_actors.wire.stock.frames import (
     BROADCAST,
@@ -91,7 +91,7 @@ def room_of(topic: str) -> str:
         FrameRefused: The topic does not name a room.
     """
     if not topic.startswith(PREFIX):
-        raise unmatched_topic()
+        raise without_prefix(topic, PREFIX)
     return channel_room(topic.removeprefix(PREFIX))
 
 

@@ -8,16 +8,16 @@ import contextlib
 import itertools
 import os
 import shutil
-import time
 from pathlib import Path
 from typing import Any, Final, Self
 
 import aiohttp
 
+from tests.integration.browser.page import LOOK_SECONDS, NavigatedError, Page
+
 __all__ = ["Chromium", "find_chromium"]
 
 _STEP_SECONDS: Final = 30.0
-_LOOK_SECONDS: Final = 0.05
 _FLAGS: Final = (
     "--headless=new",
     # The sandbox does not work as root, and tests often run as root.
@@ -45,11 +45,7 @@ def find_chromium() -> str | None:
     return shutil.which("chromium") or shutil.which("chromium-browser")
 
 
-class NavigatedError(AssertionError):
-    """The page was replaced before it answered."""
-
-
-class Chromium:
+class Chromium(Page):
     """A browser with one page. Records the page's errors.
 
     Args:
@@ -140,24 +136,6 @@ class Chromium:
         assert "exceptionDetails" not in told, f"{expression}: {told}"
         return told["result"].get("value")
 
-    async def _glance(self, expression: str) -> Any:
-        try:
-            return await self.look(expression)
-        except NavigatedError:
-            return None  # The next page may show it.
-
-    async def until(self, what: str, expression: str, *, within_s: float = 15.0) -> Any:
-        """Wait until an expression is truthy, and return its value."""
-        deadline = time.monotonic() + within_s
-        while not (found := await self._glance(expression)):
-            if time.monotonic() > deadline:
-                text = await self.look("document.body.innerText")
-                raise AssertionError(
-                    f"timed out after {within_s} s: {what}; the page shows:\n{text}"
-                )
-            await asyncio.sleep(_LOOK_SECONDS)
-        return found
-
     async def click(self, selector: str) -> None:
         """Click with the mouse on the middle of an element, and so on whatever covers it."""
         element = f"document.querySelector({selector!r})"
@@ -205,7 +183,7 @@ class Chromium:
             while True:
                 with contextlib.suppress(OSError, ValueError, IndexError):
                     return int(file.read_text().splitlines()[0])
-                await asyncio.sleep(_LOOK_SECONDS)
+                await asyncio.sleep(LOOK_SECONDS)
 
     async def _read(self) -> None:
         assert self._socket is not None

@@ -1,13 +1,12 @@
 """The console in a real browser: it names the cause of each usual mistake, as text."""
 
-import json
-
 import pytest
 
 from presence_actors import connect
 from presence_actors.embedded import Server
+from presence_actors.signing.tokens import mint
 from tests.integration.browser.chromium import Chromium
-from tests.integration.mistakes import MARKUP, App, expired
+from tests.integration.mistakes import KEY, MARKUP, App, expired
 
 pytestmark = pytest.mark.browser
 
@@ -15,14 +14,6 @@ pytestmark = pytest.mark.browser
 _BURST = """[document.scrollingElement, ...document.querySelectorAll("nav, .card, .tile, td")]
   .filter((one) => one.scrollWidth > one.clientWidth + 1)
   .map((one) => one.outerHTML.slice(0, 99))"""
-
-
-async def reads(page, selector, *texts):
-    """Wait until one element has all these texts."""
-    words = "(one) => one.textContent"
-    found = f"[...document.querySelectorAll({json.dumps(selector)})].map({words})"
-    has_all = f"(text) => {json.dumps(texts)}.every((part) => text.includes(part))"
-    await page.until(f"{selector} has {texts}", f"{found}.some({has_all})")
 
 
 async def fits(page, folder, name):
@@ -36,7 +27,7 @@ async def test_each_mistake_at_another_gateway_is_read_within_two_clicks(browser
     async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
         await page.show(width=1280, height=900)
         await page.open(f"{app.server.http_url}/#token={app.operator_token()}")
-        await reads(page, ".calm", "Nothing needs a look")
+        await page.reads(".calm", "Nothing needs a look")
         assert "token" not in await page.look("location.href")
         await fits(page, tmp_path, "empty")
 
@@ -48,29 +39,29 @@ async def test_each_mistake_at_another_gateway_is_read_within_two_clicks(browser
         await app.say_hello(expired("cho"))
         await app.connect_from("http://localhost:5173")
         line = "#findings li"
-        await reads(page, line, "ann may not join table:ann; the permit opens table-ann", "a/g1")
-        await reads(page, line, "the token has expired", "cho")
-        await reads(page, line, "'http://localhost:5173' may not connect", "--origin")
-        await reads(page, line, "status 500: KeyError: 'dan'", "handler has failed")
-        await reads(page, line, "ben was never seen in table-ben")
+        await page.reads(line, "ann may not join table:ann; the permit opens table-ann", "a/g1")
+        await page.reads(line, "the token has expired", "cho")
+        await page.reads(line, "'http://localhost:5173' may not connect", "--origin")
+        await page.reads(line, "status 500: KeyError: 'dan'", "handler has failed")
+        await page.reads(line, "ben was never seen in table-ben")
         app.hook_key = b"thirty-two bytes of another key."
         await app.user("eve")
-        await reads(page, line, "status 401", "signature", "--webhook-key-file", "eve")
+        await page.reads(line, "status 401", "signature", "--webhook-key-file", "eve")
         await fits(page, tmp_path, "busy")
 
         await page.click("#findings a[href='#user=ben']")
-        await reads(page, "#triggers li", "never seen in table-ben", "now in table:ben")
-        await reads(page, "#transitions li", "joined room:table:ben", "a/g1")
+        await page.reads("#triggers li", "never seen in table-ben", "now in table:ben")
+        await page.reads("#transitions li", "joined room:table:ben", "a/g1")
         assert await page.look("document.querySelector('.lane b').offsetWidth") > 0
         await fits(page, tmp_path, "user")
         for view, selector, text in (
             ("refusals", "#refusals li", "the token has expired"),
             ("webhooks", "#notable li", "status 401"),
-            ("triggers", "#triggers li", "waits for the end of its time"),
+            ("triggers", "#notable li", "waits for the end of its time"),
             ("zone", "#nodes tr", "node-1"),
         ):
             await page.click(f"nav a[href='#view={view}']")
-            await reads(page, selector, text)
+            await page.reads(selector, text)
             await fits(page, tmp_path, view)
         assert page.complaints == []
 
@@ -85,12 +76,12 @@ async def test_all_that_others_write_stays_text_under_a_strict_policy(browser_pr
         await app.connect_from(f"https://{MARKUP}")
         await page.open(f"{app.server.http_url}/#token={app.operator_token()}")
         for kind in ("answer ", "room ", "status ", "wrong ", "id ", "https://"):
-            await reads(page, "main", kind + MARKUP)
+            await page.reads("main", kind + MARKUP)
         await fits(page, tmp_path, "markup")
         await page.click("#people [data-status=dnd] a")
-        await reads(page, ".sessions", "<i>", f"room {MARKUP}")
+        await page.reads(".sessions", "<i>", f"room {MARKUP}")
         await page.click(".sessions .chip")
-        await reads(page, "#people", MARKUP)
+        await page.reads("#people", MARKUP)
         assert await page.look("document.querySelector('img') === null")
         loaded = await page.look("performance.getEntriesByType('resource').map((one) => one.name)")
         assert [name for name in loaded if not name.startswith(app.server.http_url)] == []
@@ -109,7 +100,7 @@ async def test_without_a_key_the_keyboard_finds_a_user_and_a_cut_shows(browser_p
         await ann.join("lobby")
         await bob.join("design")
         await page.open(server.http_url)
-        await reads(page, "#rooms", "design", "lobby")
+        await page.reads("#rooms", "design", "lobby")
         assert await page.look("document.querySelector('#tile-certain').textContent") == "certain"
 
         await page.tab_to("#search")
@@ -117,18 +108,111 @@ async def test_without_a_key_the_keyboard_finds_a_user_and_a_cut_shows(browser_p
         await page.until("only bob", "document.querySelectorAll('#people tr').length === 1")
         await page.tab_to("#people a")
         await bob.set_status("away")
-        await reads(page, "#people tr", "bob", "away")
+        await page.reads("#people tr", "bob", "away")
         await page.key("Enter")  # The focus has outlasted the update.
-        await reads(page, "#because", "strongest reachable device")
+        await page.reads("#because", "strongest reachable device")
 
         server.cut()
         await page.click("nav a")
-        await reads(page, "#banner", "has not been heard here")
-        await reads(page, "#people tr", "bob", "unreachable")
-        await reads(page, "#tile-certain", "not certain")
-        await reads(page, "#findings li", "node-1 does not answer")
+        await page.reads("#banner", "has not been heard here")
+        await page.reads("#people tr", "bob", "unreachable")
+        await page.reads("#tile-certain", "not certain")
+        await page.reads("#findings li", "node-1 does not answer")
         await fits(page, tmp_path, "cut")
         await page.click("nav a[href='#view=zone']")
-        await reads(page, "#nodes tr", "node-1", "silent")
+        await page.reads("#nodes tr", "node-1", "silent")
         await fits(page, tmp_path, "machines")
         assert page.complaints == []
+
+
+async def test_only_the_misspelt_trigger_is_blamed_and_each_has_its_true_times(
+    browser_program, tmp_path
+):
+    async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
+        await app.set_triggers_around_a_mistake()
+        await page.show(width=1280, height=900)
+        await page.open(f"{app.server.http_url}/#token={app.operator_token()}")
+        await page.reads("#findings li", "ben was never seen in table-ben", "after 1 d 12 h")
+        assert await page.look("document.querySelectorAll('#findings li').length") == 1
+        await page.click("nav a[href='#view=triggers']")
+        await page.reads("#notable li", "table-ben", "spell the room alike", "due at ")
+        await page.reads(".list", "in no order", "Next page")
+        assert (await page.look("document.body.innerText")).count("spell the room") == 1
+        await fits(page, tmp_path, "triggers")
+
+        await page.look("location.hash = 'user=ivy'")
+        await page.reads("#triggers li", "never seen in lobby", "She is there, but invisible")
+        await page.reads(".sessions", "While invisible, visible in table-ivy")
+        assert "spell" not in await page.look("document.body.innerText")
+        await fits(page, tmp_path, "invisible")
+        await page.look("location.hash = 'user=lea'")
+        await page.reads("#triggers li", "Waits for the end of its time", "after 1 min 59 s")
+        assert "never seen" not in await page.look("document.body.innerText")
+        assert page.complaints == []
+
+
+async def test_a_line_of_time_has_the_colours_of_its_legend(browser_program, tmp_path):
+    colour = "getComputedStyle(one).backgroundColor"
+    bars = f"[...document.querySelectorAll('.lane b')].map((one) => {colour})"
+    async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
+        await app.user("ann", device="phone", status="away")
+        desk = await app.user("ann", device="desk", status="dnd")
+        await desk.set_status("online")
+        await page.open(f"{app.server.http_url}/#user=ann&token={app.operator_token()}")
+        await page.until("three bars", f"{bars}.length === 3")
+        online, away, dnd, *_ = await page.look(bars.replace(".lane", ".key"))
+        assert await page.look(bars) == [away, dnd, online]
+        assert len({online, away, dnd}) == 3
+
+
+async def test_what_is_over_or_the_consoles_own_needs_no_look(browser_program, tmp_path):
+    async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
+        await page.open(f"{app.server.http_url}/#token={app.operator_token(ttl_s=-1)}")
+        await page.reads("#token-error", "the link has expired")
+        await page.look(f"location.hash = 'view=webhooks&token={app.operator_token()}'")
+        await page.reads(".list", "No webhook has been posted since the last start or restart, at ")
+        await page.click("nav a[href='#view=refusals']")
+        await page.reads("#refusals li", "the link has expired", "from a console")
+
+        await page.click("nav a")
+        app.failing["dan"] = "KeyError"
+        await app.user("dan")
+        await page.reads("#findings li", "status 500")
+        app.failing.clear()
+        await page.reads(".calm", "Nothing needs a look", "since the last start or restart, at ")
+
+        await page.tab_to("#search")
+        await page.say("Input.insertText", text="nobody")
+        await page.reads(".people", "Nobody online has nobody in her name")
+        await page.look("history.back()")
+        await page.reads("#people", "dan")
+        assert await page.look("document.querySelector('#search').value") == ""
+
+
+async def test_a_failure_gets_the_hint_of_its_own_kind(browser_program, tmp_path):
+    hints = {
+        "no answer within 15 s": "handler takes too long",
+        "no connection within 14 s": "at the address",
+        "ClientConnectorError: Cannot connect": "at the address",
+    }
+    webhook = "{ user: 'ann', trigger: null, accepted: false, answer }"
+    async with Server() as server, Chromium(browser_program, tmp_path / "profile") as page:
+        await page.open(server.http_url)
+        await page.reads("#token-form:not([hidden])")
+        await page.look("import('./static/parts.js').then((found) => (window.parts = found))")
+        await page.until("the module has loaded", "!!window.parts")
+        for answer, hint in hints.items():
+            line = f"((answer) => parts.webhookLine({webhook}).textContent)({answer!r})"
+            assert hint in await page.look(line)
+
+
+async def test_a_room_that_the_token_does_not_open_shows_only_the_refusal(
+    browser_program, tmp_path
+):
+    async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
+        await app.user("ann", "vault")
+        token = mint("eve", key=KEY, watch=["lobby"])
+        await page.open(f"{app.server.http_url}/#room=vault&token={token}")
+        await page.reads("#banner", "eve may not join or watch vault")
+        assert await page.look("document.querySelector('main').innerText") == ""
+        await page.screenshot(tmp_path / "refused.png")

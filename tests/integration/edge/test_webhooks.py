@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Sequence
 
 import msgspec
 import pytest
+from aiohttp import test_utils, web
 
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
@@ -88,6 +90,33 @@ async def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None
     assert not answer.taken
     assert "Connect" in answer.reason
     assert len(answer.reason) <= 200
+
+
+@pytest.mark.parametrize("status", [200, 500])
+async def test_an_answer_in_several_packets_is_kept_whole(play: Play, status: int) -> None:
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        response = web.StreamResponse(status=status)
+        await response.prepare(request)
+        for part in (b"no such ", b"user"):
+            await asyncio.sleep(0.02)
+            await response.write(part)
+        return response
+
+    async with test_utils.RawTestServer(handle) as server:
+        (answer,) = await answers(str(server.make_url("/")), NOTIFY)
+    assert (answer.reason, answer.text) == (f"status {status}", "no such user")
+
+
+async def test_an_address_that_takes_no_connection_is_told_from_a_handler_that_hangs(
+    play: Play, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The listener never accepts. Its queue takes the first connection, and no second."""
+    monkeypatch.setattr("presence_actors.edge.webhooks._CONNECT_S", 0.2)
+    monkeypatch.setattr("presence_actors.edge.webhooks._TIMEOUT_S", 0.6)
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        found = [*await answers(url, NOTIFY), *await answers(url, NOTIFY)]
+    assert [one.reason.partition(" within")[0] for one in found] == ["no answer", "no connection"]
 
 
 async def test_each_request_starts_at_once_however_many_are_under_way(play: Play) -> None:

@@ -131,6 +131,79 @@ async def test_revoking_all_tokens_ends_the_links_to_that_namespace():
         assert status("/v1/explain?user=ann", app.operator_token()) == 200
 
 
+@pytest.mark.parametrize(
+    ("path", "prefix"),
+    [("/socket/websocket?token=", "room:"), ("/realtime/v1/websocket?apikey=", "realtime:")],
+)
+async def test_a_topic_without_its_prefix_is_named_to_the_client_and_the_console(path, prefix):
+    async with App() as app:
+        url = f"{app.server.url}{path}{app.kit.token('ann', join=['team'])}&vsn=2.0.0"
+        async with app.http.ws_connect(url) as socket:
+            await socket.send_json(["1", "1", "chat:team", "phx_join", {}])
+            reply = (await socket.receive_json())[4]["response"]
+        (refusal,) = (await app.get("/v1/refusals", explainer()))["refusals"]
+    reason = f"unmatched topic 'chat:team'; begin it with '{prefix}'"
+    assert (reply["reason"], refusal["message"], refusal["user"]) == (reason, reason, "ann")
+
+
+@pytest.mark.slow
+async def test_notable_triggers_are_only_the_mistaken_and_only_for_who_may_see_the_hidden():
+    async with App() as app:
+        await app.set_triggers_around_a_mistake()
+        path = "/v1/triggers?notable=true&limit="
+        await app.until(f"{path}1000", explainer(), lambda text: "misspelt" in text)
+        first = await app.get(f"{path}1", explainer())
+        (found,) = first["triggers"]
+        assert (found["id"], found["is_unseen"]) == ("misspelt", True)
+        assert found["due_at"] - found["set_at"] == pytest.approx(36 * 3_600_000, abs=5_000)
+        rest = await app.get(f"{path}1&page={first['next']}", explainer())
+        assert (rest["triggers"], rest["next"]) == ([], None)
+        resting = (await app.get("/v1/triggers?user=ann", explainer()))["triggers"]
+        assert [one["due_at"] for one in resting] == [None] * 200
+        await app.get(f"{path}1", mint("shop", key=KEY, scopes=[Scope.TRIGGER]), status=403)
+
+
+@pytest.mark.slow
+async def test_a_fired_trigger_is_notable_unless_its_user_has_left_before_or_is_invisible():
+    async with App() as app:
+        await app.kit.set_intent("ivy", "invisible")
+        await app.user("ivy", "hall")
+        lea = await app.user("lea", "hall")
+        await app.until("/v1/rooms", app.operator_token(), lambda text: "hall" in text)
+        await lea.close()
+        await app.until("/v1/rooms", app.operator_token(), lambda text: "hall" not in text)
+        for user in ("ivy", "lea", "ben"):
+            await app.kit.when_gone("seat", user=user, room="hall", after_s=5)
+        await app.until("/v1/webhooks", explainer(), lambda text: text.count('"seat"') == 3)
+        found = await app.get("/v1/webhooks?notable=true", explainer())
+    assert [(one["user"], one["is_unseen"]) for one in found["webhooks"]] == [("ben", True)]
+
+
+@pytest.mark.slow
+def test_a_link_outlasts_restarts_unless_they_get_another_secret(tmp_path):
+    states = {"PRESENCE_STATE_DIR": str(tmp_path / "state")}
+    for name in ("key", "secret"):
+        (tmp_path / name).touch(0o600)
+        (tmp_path / name).write_bytes(KEY + name.encode())
+    flags = ("--port", first_of_free_ports(1), "--jwt-key-file", tmp_path / "key")
+    secret = ("--secret-file", str(tmp_path / "secret"))
+
+    def statuses(*more):
+        with serving(*flags, *more, **states) as served:
+            found = [get(served.url, "/v1/zone", token, silence_s=5)[0] for token in tokens]
+            served.process.kill()
+        return found
+
+    with serving(*flags, **states):
+        links = (run_here("console", *more, **states).stdout for more in ((), secret))
+        tokens = [link.strip().partition("#token=")[2] for link in links]
+    kept = b"".join(path.read_bytes() for path in tmp_path.glob("state/a/*") if path.is_file())
+    assert tokens[0].rpartition(".")[2].encode() not in kept
+    assert statuses() == [200, 401]
+    assert statuses() == [200, 401]
+    assert statuses(*secret) == [401, 200]
+
+
 async def test_a_token_in_the_wrong_place_is_not_kept():
     async with App() as app:
         token = app.kit.token("ann", join=["lobby"])

@@ -157,7 +157,8 @@ def test_a_refused_request_returns_an_error_and_affects_nothing_else(package: st
         paul = await party.stock(package, "paul", party.socket(0))
         await paul.join(LOBBY, meta={})
         refused = await paul.join("user:olga")
-        assert (refused["event"], refused["response"]) == ("error", {"reason": "unmatched topic"})
+        reason = "unmatched topic 'user:olga'; begin it with 'room:'"
+        assert (refused["event"], refused["response"]) == ("error", {"reason": reason})
         refused = await paul.push(LOBBY, "shout", {})
         assert refused["event"] == "error"
         refused = await paul.push(LOBBY, "track", {"a": "x" * 5_000})

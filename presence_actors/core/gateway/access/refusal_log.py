@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import chain
 from typing import Final
 
 from presence_actors.core.attempts import LatestQuestion, Refusal, newest
@@ -33,7 +32,13 @@ class RefusalLog:
         namespace, user = (bearer.namespace, bearer.user) if bearer else (_UNVERIFIED, sent.code)
         message, target = without_tokens(sent.message), without_tokens(sent.target) or None
         request, origin = without_tokens(sent.request) or None, without_tokens(sent.origin) or None
-        key = sent.code, "" if sent.code in _OF_LOAD else message, request, origin
+        key = (
+            sent.code,
+            "" if sent.code in _OF_LOAD else message,
+            request,
+            origin,
+            sent.is_of_console,
+        )
         earlier = self.recent.get(namespace, user, key)
         refusal = Refusal(
             at=wall,
@@ -48,6 +53,7 @@ class RefusalLog:
             target=target,
             request=request,
             origin=origin,
+            is_of_console=sent.is_of_console,
         )
         # Other users appear only in `user:NAME`, below `/users/`, and in a backend's calls.
         may_name_others = bool(bearer and bearer.scopes) or "user" in f"{message}{request}"
@@ -57,5 +63,8 @@ class RefusalLog:
     def latest(self, question: LatestQuestion) -> list[Refusal]:
         """Return the newest refusals. Each of the two kinds has the whole limit."""
         namespaces = [question.namespace, *([_UNVERIFIED] if question.is_operator else ())]
-        lists = (newest(self.recent.of_tenant(name), question.limit) for name in namespaces)
-        return [*chain.from_iterable(lists)]
+        found: list[Refusal] = []
+        for refusals in map(self.recent.of_tenant, namespaces):
+            wanted = (one for one in refusals if not (question.only_notable and one.is_of_console))
+            found += newest(wanted, question.limit)
+        return found

@@ -285,7 +285,7 @@ class Progress:
     @property
     def has_work(self) -> bool:
         """Whether the next tick is due at once."""
-        may_give_up = self._awaited and self._is_certain()
+        may_give_up = self._awaited and self.is_certain()
         return bool(self._changed or may_give_up) or not self._unread.is_done
 
     @property
@@ -305,7 +305,7 @@ class Progress:
                 self._follow(row.key, is_stored=True)
         for _ in range(min(_STEP, len(self._changed))):
             self._look(self._changed.popitem(last=False)[1])
-        if self._awaited and self._is_certain():
+        if self._awaited and self.is_certain():
             for watch in [*islice(self._awaited.values(), _STEP)]:
                 self._look(watch)
 
@@ -330,7 +330,8 @@ class Progress:
         records, self.misplaced = self.misplaced, []
         return records
 
-    def _is_certain(self) -> bool:
+    def is_certain(self) -> bool:
+        """Return whether a user without an entry is gone, and not out of contact."""
         reach = self._context.reach
         return reach.ready and reach.memory is not Memory.LACKING and not reach.silences()
 
@@ -435,7 +436,7 @@ class Progress:
             since = WallMs(heard_at + self._context.knobs.lost_grace_ms)
             if since <= wall:
                 return Absence(max(since, watch.absence.since), since, _LOST, heard_at)
-        if not self._is_certain():
+        if not self.is_certain():
             return None
         if leave.ended_at >= made_by(record):
             return Absence(wall, wall, leave.reason, leave.left_at)

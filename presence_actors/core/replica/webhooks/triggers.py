@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from crdt import Key, Row
 from presence_actors.core.effects import NotifyGone
@@ -28,7 +28,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.lanes import Kind
-from presence_actors.core.replica.webhooks.absences import Leave
+from presence_actors.core.replica.webhooks.absences import Leave, is_of_status
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Delivery, Stage
 from presence_actors.core.replica.webhooks.progress import Armed, Progress, namespace_of
 from presence_actors.core.shared.lease import LeaseTable
@@ -249,6 +249,7 @@ class Triggers:
             reason=leave.reason,
             left_at=leave.left_at,
             at=WallMs(max(absence.since, armed.value.set_at) + armed.value.after_ms),
+            is_unseen=self._is_unseen(armed),
         )
         self._enter(key, State.POSTED)
         self.deliveries.send(key, _Posted(notify, armed.epoch), notify, context.now.instant)
@@ -272,6 +273,16 @@ class Triggers:
         armed = self._armed[key]
         is_erased = (self._markers.latest_of(key) or -1) >= armed.epoch >> 1
         return armed.watch.absence is not None and not is_erased
+
+    def _is_unseen(self, armed: Armed) -> bool:
+        """Return whether no leave from a trigger's room is known, even from before it was set."""
+        absence = armed.watch.absence
+        if absence is None or absence.ended_at or is_of_status(armed.watch.target):
+            return False
+        return self._progress.is_certain()
+
+    def _is_notable(self, armed: Armed) -> bool:
+        return self._is_unseen(armed) or self._lacks_webhook(armed.value)
 
     def _hold(self, key: Key, news: News) -> Hold | None:
         """Return what holds up a trigger whose `after` is over."""
@@ -317,7 +328,10 @@ class Triggers:
         if not (reach.ready and self._progress.is_read):
             return TriggerSlice(is_synced=False)
         wanted, start = (question.id, question.user, question.room), f"{question.namespace}/"
-        keys: Iterable[Key] = (k for k in self._armed if k[1:] > after and k[0].startswith(start))
+        keys: Iterable[Key] = self._armed
+        if question.only_notable:
+            keys = (key for key, armed in self._armed.items() if self._is_notable(armed))
+        keys = (k for k in keys if k[1:] > after and k[0].startswith(start))
         if any(wanted):
             keys = (k for k in keys if all(map(_matches, wanted, names_in(k))))
         nameless = self._nameless_for(question)
@@ -335,7 +349,8 @@ class Triggers:
         values = self._nameless.of_namespace(question.namespace)
         found: dict[Key, ListedTrigger] = {}
         for value in () if question.user or question.room else values:
-            if _matches(question.id, value.id):
+            is_wanted = self._lacks_webhook(value) or not question.only_notable
+            if is_wanted and _matches(question.id, value.id):
                 key = trigger_key(question.namespace, value.id, None, None)
                 found[key] = _listed(key, value, self._last_wait(value), _ERASED)
         return found
@@ -364,8 +379,12 @@ class Triggers:
                 )
 
     def _listed(self, key: Key, news: News) -> ListedTrigger:
-        armed, wait = self._armed[key], self._wait(key, news)
-        return _listed(key, armed.value, wait, _leave_of(armed))
+        armed, wait, now = self._armed[key], self._wait(key, news), self._context.now
+        return replace(
+            _listed(key, armed.value, wait, _leave_of(armed)),
+            due_at=WallMs(now.wall + armed.due - now.instant) if self._is_gone(key) else None,
+            is_unseen=self._is_unseen(armed),
+        )
 
     def inspect(self) -> TriggersView:
         """Return a view for operators. Only the sender counts, so that the replicas add up."""

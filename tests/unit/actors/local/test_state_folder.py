@@ -28,6 +28,19 @@ def test_forget_removes_the_stored_state(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+def test_only_the_links_to_the_console_that_still_work_are_kept(tmp_path: Path) -> None:
+    folder, never = StateFolder(tmp_path / "b"), 2**40
+    folder.write(STATE)
+    folder.note_console_link("expired", 1)
+    folder.forget()
+    assert list(tmp_path.iterdir()) == []
+    folder.write(STATE)
+    for digest, expires_s in (("first", never), ("expired", 1), ("second", never)):
+        folder.note_console_link(digest, expires_s)
+    folder.forget()
+    assert folder.read_console_links() == {"first": never, "second": never}
+
+
 def test_the_stop_time_is_kept_if_the_cluster_had_clients(tmp_path: Path) -> None:
     """Those clients are reconnecting and must not be reported as offline."""
     folder = StateFolder(tmp_path / "b")

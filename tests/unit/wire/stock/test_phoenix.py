@@ -109,7 +109,8 @@ def test_socket_params_give_the_default_meta() -> None:
 @pytest.mark.parametrize("topic", ["user:alice", "lobby", "realtime:lobby", "", "room", "rooms:x"])
 def test_only_rooms_can_be_joined(topic: str) -> None:
     """This excludes user topics, which only gateways write."""
-    answer = ["3", "4", topic, "phx_reply", error("unmatched topic")]
+    reason = f"unmatched topic {topic!r}; begin it with 'room:'"
+    answer = ["3", "4", topic, "phx_reply", error(reason)]
     assert line().answers("3", "4", topic, "phx_join", {}) == [answer]
 
 
