@@ -100,24 +100,27 @@ export class Refused extends Error {
   }
 }
 
-function proxyWords({ type, status, ok, headers }) {
+const wantsBasic = ({ headers }) => /^basic/i.test(headers.get("WWW-Authenticate"))
+
+function proxyWords(response) {
+  const { type, status, ok } = response
   if (type === "opaqueredirect") return "A proxy answers with a redirect, as to a login page. Log in there, in another tab."
   const said = `A proxy answers with status ${status}`
   if (ok) return `${said} and a page of its own, such as a login page.`
-  if (/^basic/i.test(headers.get("WWW-Authenticate"))) {
+  if (wantsBasic(response)) {
     return `${said}, and wants HTTP Basic. The console needs that header for its token, so exempt the paths below /v1/.`
   }
   return status >= 500 ? `${said}: it reaches no gateway.` : `${said}, and does not pass the console's requests on.`
 }
 
-async function ask(root, path, signal) {
+async function ask(root, path, signal, credentials = "same-origin") {
   const headers = { Authorization: `Bearer ${token}`, "Presence-Console": "1" }
-  const response = await fetch(root + path, { headers, signal, cache: "no-store", redirect: "manual" }).catch(() => {
+  const response = await fetch(root + path, { headers, signal, credentials, cache: "no-store", redirect: "manual" }).catch(() => {
     throw new Error(signal.reason?.name === "TimeoutError" ? "The gateway does not answer in time." : "No gateway can be reached.")
   })
   const time = response.headers.get("Presence-Time")
   const isData = response.ok && /json|event-stream/.test(response.headers.get("Content-Type"))
-  if (time === null && !isData) throw new Error(proxyWords(response))
+  if (time === null && !isData) throw Object.assign(new Error(proxyWords(response)), { wantsBasic: wantsBasic(response) })
   if (time !== null) skew = Number(time) - Date.now()
   if (!response.ok) throw new Refused(response.status, await response.json())
   return response
@@ -161,10 +164,17 @@ async function repeat(step, signal) {
 
 const inTime = (signal) => AbortSignal.any([signal, AbortSignal.timeout(PROBE_TIMEOUT_MS)])
 
+/** With credentials, a browser answers HTTP Basic by a dialog, and never tells the page. Other proxies need them. */
+function askAboutToken(root, signal) {
+  const asUsual = () => ask(root, "v1/token", signal)
+  if (state === "live") return asUsual()
+  return ask(root, "v1/token", signal, "omit").catch((error) => (error.wantsBasic || error instanceof Refused ? Promise.reject(error) : asUsual()))
+}
+
 async function probe(signal) {
   for (const root of [...roots]) {
     try {
-      const bearer = await (await ask(root, "v1/token", inTime(signal))).json()
+      const bearer = await (await askAboutToken(root, inTime(signal))).json()
       if (!signal.aborted) noteAnswer(root, bearer)
       return PROBE_MS
     } catch (error) {

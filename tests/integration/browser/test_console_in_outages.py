@@ -301,3 +301,18 @@ async def test_a_proxy_that_answers_in_the_gateways_place_is_named(
         await page.open(f"{url.replace('localhost', '127.0.0.1')}/#token={server.token('ann')}")
         await page.reads("#banner", "No contact.", "A proxy answers with ", words)
         await page.screenshot(tmp_path / "proxy.png")
+
+
+@pytest.mark.long
+async def test_a_login_at_the_proxy_needs_no_reload(any_browser, tmp_path):
+    check = 'if ($cookie_login = "") { return 302 /login; }'
+    guarded = f"location /v1/ {{ {check} proxy_pass http://presence; }}\nlocation / {{"
+    async with (
+        Server(nodes=2) as server,
+        run_nginx(tmp_path, server.urls, edits={"location / {": guarded}) as url,
+        any_browser() as page,
+    ):
+        await page.open(f"{url.replace('localhost', '127.0.0.1')}/#token={server.token('ann')}")
+        await page.reads("#banner", "as to a login page")
+        await page.look("document.cookie = 'login=1'")
+        await page.reads("footer", "Namespace default")
