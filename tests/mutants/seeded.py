@@ -1891,6 +1891,22 @@ MUTANTS: Final = (
         "saved",
     ),
     Mutant(
+        "blame a trigger whose user has left just before it was set",
+        _TRIGGERS,
+        "absence is None or absence.ended_at or is_of_status",
+        "absence is None or is_of_status",
+        "tests/integration/embedded/test_console_api.py",
+        "notable_triggers",
+    ),
+    Mutant(
+        "tell a token for triggers who is invisible",
+        "presence_actors/edge/http/notable.py",
+        "call.require(Scope.EXPLAIN)",
+        "pass",
+        "tests/integration/embedded/test_console_api.py",
+        "notable_triggers",
+    ),
+    Mutant(
         "let a console's link outlast a revocation",
         "presence_actors/edge/auth/console_tokens.py",
         "CONSOLE_SCOPES, issued=issued)",

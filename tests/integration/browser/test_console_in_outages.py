@@ -12,6 +12,7 @@ import pytest
 from presence_actors import connect
 from presence_actors.config import Times
 from presence_actors.embedded import Server
+from presence_actors.runtime.gateway_urls import get
 from presence_actors.signing.tokens import mint
 from tests.integration.cli.conftest import Operator, operator
 from tests.integration.free_ports import first_of_free_ports
@@ -35,6 +36,8 @@ _LINK = "document.querySelector('#link').dataset.state"
 _NO_BANNER = "document.querySelector('#banner').hidden"
 #: With quick times, the wait for clients after a restart takes 19 s.
 _WAIT_S = 40
+#: By then a room's page has given up the entries that a new stream lacks.
+_SETTLED_S = 7
 
 
 class Console:
@@ -185,6 +188,8 @@ async def test_a_service_that_hangs_and_a_gateway_that_dies_cause_no_leave(any_b
         await console.member("cho", served.urls[1])
         for name in ("alice", "bob", "cho"):
             await room.reads("main #people tr", name, "online")
+        await console.pages["overview"].reads("main #findings")
+        await asyncio.sleep(_SETTLED_S)
         await console.pictures("2-killed")
         await console.has_reported_leaves_of()
 
@@ -247,6 +252,20 @@ async def test_two_zones_lose_a_gateway_are_cut_and_restart(any_browser, operato
         await console.is_well("alice", "bert", within_s=2 * _WAIT_S)
         await console.pictures("6-recovered")
         await console.has_reported_leaves_of("bea")
+
+
+@pytest.mark.long
+@pytest.mark.ray
+async def test_a_link_outlasts_the_restart_of_a_cluster_that_makes_its_own_secret(operator):
+    async with contextlib.AsyncExitStack() as stack:
+        console, port = Console(operator, stack), first_of_free_ports(1)
+        up = ("up", "--nodes=1", "--shards=4", f"--port={port}", *console.flags)
+        stack.push_async_callback(asyncio.to_thread, operator.run, "down")
+        await console.run(*up)
+        page, _, token = (await console.run("console")).partition("/#token=")
+        await console.run("down")
+        await console.run(*up)
+        assert get(page, "/v1/zone", token, silence_s=10)[0] == 200
 
 
 async def test_a_service_that_comes_back_with_a_key_asks_for_a_link(any_browser, operator):
