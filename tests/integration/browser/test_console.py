@@ -216,3 +216,26 @@ async def test_a_room_that_the_token_does_not_open_shows_only_the_refusal(
         await page.reads("#banner", "eve may not join or watch vault")
         assert await page.look("document.querySelector('main').innerText") == ""
         await page.screenshot(tmp_path / "refused.png")
+
+
+@pytest.mark.long
+async def test_old_data_goes_when_one_route_fails_and_after_a_sleep(browser_program, tmp_path):
+    wakes = """{
+      const now = Date.now
+      Date.now = () => now() + 3_600_000
+      document.dispatchEvent(new Event("visibilitychange", { bubbles: true }))
+      document.body.innerText
+    }"""
+    async with Server(token_key=None) as server, Chromium(browser_program, tmp_path / "p") as page:
+        await page.open(f"{server.http_url}/#view=zone")
+        await page.reads("main", "is healthy")
+        assert "healthy" not in await page.look(wakes)
+        await page.reads("main", "is healthy")
+
+        await page.say("Network.enable")
+        await page.say("Network.setBlockedURLs", urls=["*/v1/zone"])
+        await page.until("it says its age", "/read [5-9] s ago/.test(document.body.innerText)")
+        await page.reads("main", "No gateway can be reached")
+        assert "healthy" not in await page.look("document.body.innerText")
+        await page.say("Network.setBlockedURLs", urls=[])
+        await page.reads("main", "is healthy")
