@@ -31,7 +31,9 @@ _RECORD = """void ((window.shown = []), new MutationObserver(() => {
   if (shown.at(-1)?.[1] !== text) shown.push([Date.now(), text])
 }).observe(document, { subtree: true, childList: true, attributes: true, characterData: true }))"""
 _CLAIM = re.compile(r"\b(certain|healthy|ready|online|offline|connected|alice|Nobody|Nothing)\b")
-_LEAVE = re.compile(r"(\w+)\s*(?:left|is gone from|lost the|went with|was (?!at)|: \w+ → offline)")
+_LEAVE = re.compile(
+    r"(\w+)\s*(?:left|is gone from|lost the|went with|was re|was erased|: \w+ → offline)"
+)
 _LINK = "document.querySelector('#link').dataset.state"
 _NO_BANNER = "document.querySelector('#banner').hidden"
 #: With quick times, the wait for clients after a restart takes 19 s.
