@@ -88,7 +88,7 @@ function tiles(feeds) {
       zone && ready < zone.processes.length && "bad"))
 }
 
-function findings({ refusals, webhooks, triggers, zone }) {
+function findings({ people, refusals, webhooks, triggers, zone }) {
   const isNew = ({ at }) => now() - at < FINDING_MS
   const groups = [
     ["zone", zone?.data?.troubles.slice(0, FINDINGS_MAX).map(troubleLine)],
@@ -98,11 +98,12 @@ function findings({ refusals, webhooks, triggers, zone }) {
   ].filter(([, lines]) => lines?.length)
   if (groups.length) return card("findings", "Needs a look", eventList("findings", groups.map(([, lines]) => lines)))
   const lacking = [refusals, webhooks, triggers, zone].find((feed) => feed && !feed.data)
-  return make("section.card.calm", { "data-key": "calm" }, loaded(lacking ?? refusals, () => make("p", calmText(refusals.data, webhooks.data, triggers.data))))
+  return make("section.card.calm", { "data-key": "calm" }, loaded(lacking ?? refusals, () => make("p", calmText(people?.data, refusals.data, webhooks.data, triggers.data))))
 }
 
-function calmText(refusals, webhooks, triggers) {
-  if (refusals.unanswered.length || webhooks.unanswered.length || !triggers.complete) return "Servers are out of contact, so problems may be missing here."
+function calmText(people, refusals, webhooks, triggers) {
+  const isCut = people?.silent.length || !triggers.complete
+  if (isCut || refusals.unanswered.length || webhooks.unanswered.length) return "Servers are out of contact, so problems may be missing here."
   const since = Math.max(refusals.since, webhooks.since)
   const when = now() - since < FINDING_MS ? sinceWords(since) : `in the last ${FINDING_MS / 60_000} minutes`
   return `Nothing needs a look: no refusal and no failing webhook ${when}.`

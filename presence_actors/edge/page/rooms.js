@@ -59,7 +59,8 @@ export function rooms(names, signal) {
 }
 
 const isInterrupted = ({ isKnown, isCurrent }) => isKnown && !isCurrent
-const entriesOf = (stream) => stream.open.flatMap(({ name, entries }) => [...entries.values()].map((entry) => ({ ...entry, room: name })))
+const entriesOf = (stream) => stream.open.flatMap(({ name, entries, view }) =>
+  [...entries.values()].map((entry) => ({ ...entry, room: name, as_of: view.as_of })))
 
 function statusesPath(stream, seen) {
   const present = new Set(entriesOf(stream).map(({ key }) => key))
@@ -91,7 +92,12 @@ function peopleCard(stream, frames) {
     // The entries are newer than a status, which may also be missing.
     const status = statusOfEntries(entries, doubted)
     const frame = frames.get(user)
-    const derived = { status, devices: [...new Set(entries.map(({ device }) => device))], since: Math.min(...entries.map(({ since }) => since)) }
+    const derived = {
+      status,
+      as_of: inDoubt(status) && entries[0].as_of,
+      devices: [...new Set(entries.map(({ device }) => device))],
+      since: Math.min(...entries.map(({ since }) => since)),
+    }
     // Each device and room may have its own profile.
     const profiles = [...new Set(entries.flatMap(({ profile }) => (profile ? fieldsText(profile) : [])))].sort()
     const isUsable = frame && frame.status !== "unknown" && frame.status !== "offline" && (!inDoubt(status) || inDoubt(frame.status))
