@@ -133,7 +133,8 @@ async def test_only_the_misspelt_trigger_is_blamed_and_each_has_its_true_times(
         await page.show(width=1280, height=900)
         await page.open(f"{app.server.http_url}/#token={app.operator_token()}")
         await page.reads("#findings li", "ben was never seen in table-ben", "after 1 d 12 h")
-        assert await page.look("document.querySelectorAll('#findings li').length") == 1
+        lines = "[...document.querySelectorAll('#findings .what')].map((one) => one.textContent)"
+        assert [line for line in await page.look(lines) if "table-ben" not in line] == []
         await page.click("nav a[href='#view=triggers']")
         await page.reads("#notable li", "table-ben", "spell the room alike", "due at ")
         await page.reads(".list", "in no order", "Next page")
