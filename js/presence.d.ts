@@ -82,7 +82,7 @@ export interface PermitOption {
 
 /**
  * The completeness of a room's state. The entries in `unreachable` may be out of date. While no
- * gateway confirms the state, it is `partial`, and `as_of` gives its time.
+ * gateway confirms the state, as after the session's end, it is `partial`, and `as_of` gives its time.
  */
 export interface View {
   quality: "complete" | "partial" | "starting"
@@ -223,7 +223,7 @@ export interface Room<M = Meta> {
    * keys replaces the promise.
    */
   readonly ready: Promise<Room<M>>
-  /** The size of the room, or of the watched range. Undefined until the room is ready. */
+  /** The size of the room, or of the watched range, as certain as `view`. Undefined until the room is ready. */
   readonly count: Count | undefined
   readonly typing: Typing
   /** Return the users in the room, each with their devices: oldest first by `since`, and then by `ref`. */
@@ -304,7 +304,10 @@ export interface Options {
    * Default: true. With false, it times out like a silent device.
    */
   allowDormant?: boolean
-  /** Whether input in the page is activity, and 60 s of being hidden is `away`. Default: false. */
+  /**
+   * By default, input in the page counts as use. With true, a page that is hidden for 60 s is also
+   * `away`. With false, only calls count.
+   */
   activity?: boolean
   /** React Native's `AppState`. With it, the device is `away` while the app is in the background. */
   appState?: {
@@ -360,7 +363,7 @@ export interface Client {
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
   /**
    * Report that the user is at this device, which postpones `away`. Sends once a minute at most.
-   * Call it for input that the option `activity` cannot see: in an iframe, such as that of a
+   * Call it for input that the client cannot see: in an iframe, such as that of a
    * rich-text editor, or in React Native from the root view's `onTouchStart`.
    */
   noteActivity(): void

@@ -2,7 +2,8 @@
 //
 // `Client` holds the desired state (joined rooms, subscriptions, status), which outlives connections
 // and is restated on each new one, along with unanswered requests. `lib/connection.js` keeps it
-// connected, and `lib/room.js` and `lib/watch.js` hold what the gateway has told.
+// connected, `lib/room.js` and `lib/watch.js` hold what the gateway has told, and `lib/link.js`
+// decides whether that is certain.
 //
 // A gateway serves this file with its imports in place, as one module (`edge/http/pages.py`). So
 // each import has one line and no `as`, and no two files declare the same name.
@@ -15,6 +16,7 @@ import { Emitter } from "./lib/emitter.js"
 import { LoggedOut, PresenceError, isInvalid } from "./lib/errors.js"
 import { wrongIntent } from "./lib/given.js"
 import { Handle } from "./lib/handle.js"
+import { ANSWER_MS } from "./lib/heartbeat.js"
 import { roomTopic, userOf, userTopic } from "./lib/names.js"
 import { followPage } from "./lib/page.js"
 import { Refreshes } from "./lib/refresh.js"
@@ -27,15 +29,14 @@ import { Watch } from "./lib/watch.js"
 
 export { LoggedOut, PresenceError }
 
-/** The minimum time between two reports of activity. */
+/** The minimum time between two reports of activity, unless a device becomes `away` sooner than usual. */
 const ACTIVITY_MS = 60_000
 
 class Client extends Emitter {
   #options
   _connection
-  /** The marks of the last connection: for offline users, and for all since it went silent. */
+  /** The mark that the last connection has given all offline users. */
   #doubt
-  #staleSince
   /** When the device was last used, and the last use that a gateway has been or will be told. */
   #usedAt = now()
   #reportedAt = now()
@@ -56,6 +57,8 @@ class Client extends Emitter {
   #warnings = new Warnings()
   /** The room of the last answer to a `set`, if that was a refusal. */
   #refusedJoin
+  /** The timers of this connection's refusals without an id. */
+  #suspicions = []
   _timers = new Timers()
   #requests = new Requests({
     timers: this._timers,
@@ -98,10 +101,12 @@ class Client extends Emitter {
       timers: this._timers,
       mayDial: () => !this.#device.hasLeft,
       isHidden: () => this.#device.isHidden,
+      shown: () => [...this.#observed.values(), ...this._watches],
       hello: () => this.#hello(),
       dropInvalid: (refusal) => this.#dropHiding(refusal),
       send: (frame) => this.#requests.send(frame),
       onFrame: (frame) => this.#receive(frame),
+      onUnreadable: (refusal) => this.#unreadable(refusal),
       onWelcome: () => this.#welcomed(),
       onNewToken: () => this._fire("replaced"),
       onSessionLapsed: () => {
@@ -109,9 +114,6 @@ class Client extends Emitter {
         for (const room of this.#rooms.values()) room.since = undefined
       },
       onClosed: (refusal) => this.#closed(refusal),
-      markStale: (since) => this.#markStale(since),
-      clearStale: () => this.#clearStale(),
-      publishStale: () => this.#publishStale(),
       onLink: (event) => this._fire("link", event),
       warn: (refusal) => this._handles("link") || this.#warnings.note(refusal),
       onEnd: (code, message) => this.#end(code, message),
@@ -125,6 +127,7 @@ class Client extends Emitter {
       request: (status) => this._request({ type: "set", status }),
       onRefused: (error) => this._refuse(error),
       noteUse: (report) => this.#noteUse(report),
+      noteShown: () => connection.dormancy.noteShown(),
       leave: (status) => connection.enterBackground(status),
       wake: () => {
         connection.wake()
@@ -142,7 +145,7 @@ class Client extends Emitter {
   onRefused = this._on("refused")
 
   get connected() {
-    return this._connection.phase === "standing"
+    return this._link.isStanding
   }
 
   get welcome() {
@@ -249,9 +252,13 @@ class Client extends Emitter {
 
   // Internal interface for rooms and watches.
 
+  get _link() {
+    return this._connection.link
+  }
+
   /** The time of the server's clock. */
   get _now() {
-    return this.welcome && this._connection.wallAt(now())
+    return this.welcome && this._connection.clock.at(now())
   }
 
   /** Return the meta that a room will have once all of `flights` are accepted. */
@@ -263,7 +270,7 @@ class Client extends Emitter {
   }
 
   _markOf({ status }) {
-    return (status === "offline" && this.#doubt) || this.#staleSince
+    return (status === "offline" && this.#doubt) || this._link.doubt?.as_of
   }
 
   /** Subscribe to those of the users that a watch still has, as standing state. */
@@ -300,6 +307,7 @@ class Client extends Emitter {
 
   /** Drop what belongs to a connection that has ended. A refusal fails all pending requests. */
   #disconnect(refusal) {
+    for (const timer of this.#suspicions.splice(0)) timer.clear()
     this._permits.disconnect()
     this.#refreshes.disconnect()
     this.activities._stop()
@@ -310,8 +318,8 @@ class Client extends Emitter {
   /** Call `report` unless a recent request has told the gateway of use, or the next hello will. */
   #noteUse(report) {
     this.#usedAt = now()
-    if (!this._connection.isOpen) this.#reportedAt = now()
-    else if (now() - this.#reportedAt >= ACTIVITY_MS) report()
+    const isDue = now() - this.#reportedAt >= Math.min(ACTIVITY_MS, (this.welcome?.away_ms ?? Infinity) / 2)
+    if (isDue && (this._connection.isOpen || this._link.state === "greeting")) report()
   }
 
   /** Subscribe to a room, from its cursor if it has one. Replaces a pending `sub` of the room. */
@@ -391,8 +399,9 @@ class Client extends Emitter {
   #refuseWatch(topic, refusal) {
     const room = this.#observed.get(topic)
     const error = this.#judge(refusal, room?._wasAccepted)
-    if (error.retrying) room?._suspend()
-    else if (this.#drop(topic, error) && error.target) room._clear()
+    if (!error.retrying) this.#drop(topic, error)
+    if (error.retrying || error.target) room?._clear()
+    else room?._publishView()
     this._refuse(error, room)
   }
 
@@ -435,6 +444,7 @@ class Client extends Emitter {
 
   #hello() {
     const { device, status, allowDormant = true } = this.#options
+    this.#reportedAt = this.#usedAt
     return {
       device,
       status,
@@ -464,32 +474,24 @@ class Client extends Emitter {
     this.#disconnect(refusal)
   }
 
-  #markStale(since) {
-    for (const room of this.#observed.values()) room._markStale(this.welcome.gateway, since)
-    this.#staleSince ??= since
-    for (const watch of this._watches) watch._mark()
-  }
-
-  #clearStale() {
-    this.#staleSince = undefined
-    for (const watch of this._watches) watch._mark()
-    for (const room of this.#observed.values()) room._recover()
-    this.#publishStale()
-  }
-
-  #publishStale() {
-    for (const room of this.#observed.values()) room._publishView()
-    for (const watch of this._watches) watch._publish()
+  /** The gateway answers all other frames in time. So the one that it could not read is still unanswered then. */
+  #unreadable(refusal) {
+    const fails = [this.#requests.suspect(refusal), this._connection.tokens.suspect(refusal)]
+    const conclude = async () => {
+      // This changes nothing. Its answer shows that no other still waits in the socket.
+      if (await this.#requests.askOnce({ type: "unsub" })) for (const fail of fails) fail()
+    }
+    this.#suspicions.push(this._timers.set(conclude, ANSWER_MS))
   }
 
   #end(code, message) {
     this.#stopFollowing?.()
     this.#device.close()
-    this.#disconnect()
     this.#requests.end({ code, message })
     this.ended = { code, message }
     this.#refreshes.end(new PresenceError(this.ended))
     this.activities._end(new PresenceError(this.ended))
+    this._link.tell()
     for (const topic of this.#observed.keys()) this.#drop(topic, new PresenceError(this.ended))
     this._fire("link", { state: "ended", code, reason: message })
     this._fire = () => {} // Later refusals would only repeat that the session has ended.
@@ -545,8 +547,7 @@ class Client extends Emitter {
 
   #welcomed() {
     this.#closed()
-    for (const watch of this._watches) watch._hold()
-    this.#doubt = this.#staleSince = undefined
+    this.#doubt = undefined
     this.#requests.hold([AMEND], new Promise((resolve) => (this.#releaseAmends = resolve)))
     this.#restate()
     this.#refreshes.connect()
@@ -563,7 +564,7 @@ class Client extends Emitter {
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
       // An intent from before the first welcome has no server time yet.
-      if (frame.type === "intent") frame.made ??= this._connection.wallAt(frame.at)
+      if (frame.type === "intent") frame.made ??= this._connection.clock.at(frame.at)
       if (!frame.topic && waiting.length) this.#requests.enqueue(frame, waiting)
     }
     // Keep users that were never accepted in their own frames, since a refusal fails a whole `sub`.

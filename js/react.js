@@ -19,7 +19,7 @@ import { OTHER_USER, claimsOf } from "./lib/credentials.js"
 import { relay } from "./lib/emitter.js"
 import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
 import { SteadyMeta, sortedText } from "./lib/metas.js"
-import { roomTopic, userOf, wrongName } from "./lib/names.js"
+import { roomTopic, spelling, userOf, wrongName } from "./lib/names.js"
 import { Timers, now, resendMs } from "./lib/time.js"
 import { connect } from "./presence.js"
 
@@ -632,7 +632,7 @@ export const useStatuses = (given, options) => {
   const [names, key] = listOf(given)
   const create = () => {
     const wrong = nameError("user", names.find(isWrong))
-    const rows = names.map((user) => [user.normalize?.(), { user, status: "unknown", certain: false }])
+    const rows = names.map((user) => [spelling(user), { user, status: "unknown", certain: false }])
     const users = rows.flatMap(([user]) => user ?? [])
     const read = ({ watch, error }) => ({
       statuses: new Map(rows.map(([user, unknown]) => [unknown.user, watch?.statuses.get(user) ?? unknown])),

@@ -1,8 +1,9 @@
 // The activities of this device. A gateway takes few changes, so only the latest of a name is sent.
 
 import { PresenceError, deferred, isTemporary, quietly } from "./errors.js"
-import { bytesOf, checkFrame, textOf } from "./requests.js"
+import { bytesOf, checkFrame } from "./requests.js"
 import { resendMs } from "./time.js"
+import { textOf } from "./values.js"
 
 const ACTIVITIES_MAX = 4
 const ACTIVITY_BYTES_MAX = 512

@@ -1,57 +1,53 @@
-// Keeps a session connected: dials, greets, detects a loss, and dials again.
+// Keeps a session connected: dials, greets, and after a loss dials again.
 //
-//     waiting --dial--> connecting --opened, hello--> greeting --welcome--> standing
-//        ^                  |                             |                    |
-//        +------------------+-----------------------------+--- lost or silent -+
-//
-// The phases are those of the Python client. From each, the page or app can move to `suspended`,
-// in which nothing is sent. The socket of an unresponsive gateway stays open as the *fallback*
-// while another gateway is tried. If a frame arrives on it first, the session continues there.
-//
-// A timer that was missed says that the program stood still, and nothing about the gateway, whose
-// frames may be waiting. So a standing connection then asks anew, and gives up nothing.
+// It reports what it finds to `link.js`, which has the states. `heartbeat.js` watches the socket in
+// use. That of an unresponsive gateway stays open as the *fallback* while another gateway is tried.
+// If a frame arrives on it first, the session continues there.
 
 import { LATE, OTHER_USER, Tokens } from "./credentials.js"
+import { Dormancy } from "./dormancy.js"
 import { isInvalid } from "./errors.js"
 import { Gateways, JITTER_MS } from "./gateways.js"
-import { textOf } from "./requests.js"
-import { isMissed, now } from "./time.js"
+import { ANSWER_MS, Heartbeat, PROBE_MS } from "./heartbeat.js"
+import { Link } from "./link.js"
+import { Session } from "./session.js"
+import { ServerClock, now } from "./time.js"
+import { textOf } from "./values.js"
 
-/** @typedef {"waiting" | "connecting" | "greeting" | "standing" | "suspended" | "ended"} Phase */
 /** @typedef {import("./errors.js").Refusal} Refusal */
-/** @typedef {{ session?: string, resume: number, until: number }} Handover */
-/** @typedef {WebSocket & { _gateway: string, _hasOpened?: boolean, _error?: string }} Socket */
+/** @typedef {import("./gateways.js").Hint} Hint */
+
+/**
+ * `_steppedAt` is when its attempt last made a step, and `_hint` the last `err` or `goaway` on it.
+ * @typedef {WebSocket & { _gateway: string, _steppedAt: number, _hint?: Hint, _hasOpened?: boolean, _error?: string }} Socket
+ */
+
+/** @typedef {{ code: number, message: string, hint: Hint, reaction: "retry" | "ask" | "restart" | "end" }} Loss */
 
 /**
  * What a connection needs from the session's state, and tells it.
  * @typedef {object} Owner
  * @property {import("./time.js").Timers} timers
  * @property {() => boolean} mayDial
- * @property {() => boolean} isHidden
+ * @property {() => boolean | undefined} isHidden
+ * @property {() => Iterable<import("./link.js").Shown>} shown
  * @property {() => object} hello Returns the fields that restate the device.
  * @property {(refusal: Refusal) => boolean} dropInvalid Drops what may have made the hello invalid, if anything.
  * @property {(frame: object) => void} send Sends a frame in order with the requests.
  * @property {(frame: any) => boolean | void} onFrame Returns true if an earlier frame is missing.
+ * @property {(refusal: Refusal) => void} onUnreadable The gateway could not tell which frame it has refused.
  * @property {() => void} onWelcome
  * @property {() => void} onNewToken A gateway has accepted a token that the application put in.
  * @property {() => void} onSessionLapsed The next hello begins a new session.
  * @property {(refusal?: Refusal) => void} onClosed A refusal fails all pending requests.
- * @property {(since: number) => void} markStale Fires no event.
- * @property {() => void} clearStale
- * @property {() => void} publishStale
  * @property {(event: import("../presence.js").LinkEvent) => void} onLink
  * @property {(refusal: Refusal) => void} warn
  * @property {(code: number, message: string) => void} onEnd
  */
 
 const SUBPROTOCOL = "presence.v1.json"
-const ANSWER_MS = 5_000
-/** How long a socket from before a wake-up has to show that it works. */
-const PROBE_MS = 1_000
 /** The grace period that a page assumes if it is left before its first welcome. */
 const GRACE_MS = 15_000
-/** A timer that shows whether timers run. React Native runs one of 0 ms even if they do not. */
-const TRIAL_MS = 100
 const OF_A_TOKEN = ["unauthorized", "token_expired", "unavailable", "rate_limited"]
 const TOO_BIG = 1009
 const DRAINED = 1012
@@ -60,14 +56,9 @@ const UNAUTHORIZED = 4401
 const KICKED = 4403
 const REPLACED = 4409
 const IDLE = 4508
+const OVERSLEPT = "dormant for too long"
 const NO_TOKEN = "no token"
 const OPEN = 1
-
-/**
- * Return where a gateway's socket may be: a path is a prefix, or a proxy's name for `/ws`.
- * @param {string} url
- */
-const socketsOf = (url) => (/^[^?]*\/ws(\?|$)/.test(url) ? [url] : [url.replace(/\/?(?=\?|$)/, "/ws"), url])
 
 /**
  * Explain a first connection that has failed. A browser does not tell a page why.
@@ -87,46 +78,17 @@ export class Connection {
   #random
   #WebSocket
   #gateways
-  /** @type {Record<string, string[]>} The possible addresses of each gateway's socket, the next to try first. */
-  #addresses = {}
-  /** @type {Socket | undefined} The socket that was welcomed last, while it is open. Unless `standing`, the fallback. */
+  #heartbeat
+  /** @type {Socket | undefined} The socket that was welcomed last, while it is open. Unless the link stands, the fallback. */
   #socket
   /** @type {Socket | undefined} The socket of `connecting` and `greeting`. */
   #attempt
-  /** @type {import("./time.js").Timer} For the next dial, ping or timeout. */
+  /** @type {import("./time.js").Timer} For the next dial, or the timeout of an attempt. */
   #timer
-  /** @type {import("./time.js").Timer} For reporting stale state after a loss. */
-  #staleTimer
-  /** @type {string | undefined} The session to resume. Before the first welcome, that of the previous page. */
-  #session
-  #resume = 0
-  /** When the session ends after a hang-up. A time of day: the other clock stops while a phone sleeps. */
-  #lingersUntil = Infinity
-  /** The attempt that the welcome answered. */
-  #welcomedAs = 0
-  #welcomedAt = 0
-  /** When the last frame arrived. */
-  #receivedAt = 0
-  /** When the gateway last answered a ping or a hello, as a time of day. */
-  #answeredAt = 0
-  /** @type {number | undefined} The `t` of the ping that a wake-up has sent, until its answer. */
-  #probe
-  /** Whether the timers of an app stand still, while frames reach it. */
-  #isDormant = false
-  /** Whether a missed timer has caused a ping since the last answer. A page may miss every timer. */
-  #hasAskedAnew = false
-  /** When the attempt last made a step. */
-  #steppedAt = 0
-  /** The end of the pause that a gateway has asked for. No wake-up shortens it. */
-  #pausedUntil = 0
-  /** @type {import("./gateways.js").Hint} The last `err` or `goaway` that the gateway sent before closing. */
-  #closeHint = {}
-  /** @type {Phase} */
-  phase = "waiting"
+  session = new Session()
+  clock = new ServerClock()
   /** @type {any} The last welcome. */
   welcome = null
-  /** @type {((token: string) => Handover | undefined) | undefined} Gives the next hello the session of the tab's last page. */
-  inherit
 
   /**
    * @param {string | string[]} urls
@@ -136,14 +98,33 @@ export class Connection {
   constructor(urls, { token, WebSocket, random }, owner) {
     this.#gateways = new Gateways(urls, random)
     if (!WebSocket) throw new TypeError("no WebSocket: pass one in the options")
-    this.#owner = owner
+    const { timers, send, shown, isHidden } = (this.#owner = owner)
     this.#random = random
     this.#WebSocket = WebSocket
     this.tokens = new Tokens(token, {
       random,
-      timers: owner.timers,
-      show: (next) => owner.send({ type: "hello", token: next }),
+      timers,
+      show: (next) => send({ type: "hello", token: next }),
       logOut: (message) => this.leave(UNAUTHORIZED, message),
+    })
+    /** @type {Link} */
+    this.link = new Link({
+      timers,
+      shown,
+      pauseMs: () => this.#heartbeat.answerMs,
+      lastContact: () => (this.welcome ? { silent: [this.welcome.gateway], as_of: this.clock.at(this.#heartbeat.receivedAt) } : undefined),
+    })
+    /** @type {Dormancy} */
+    this.dormancy = new Dormancy({ isHidden, onTick: () => this.#onTick() })
+    this.#heartbeat = new Heartbeat({
+      timers,
+      random,
+      send,
+      link: this.link,
+      clock: this.clock,
+      dormancy: this.dormancy,
+      welcome: () => this.welcome,
+      onSilent: (wasProbe) => this.#onSilent(wasProbe),
     })
   }
 
@@ -156,35 +137,16 @@ export class Connection {
     return !!this.#socket
   }
 
+  get graceMs() {
+    return this.welcome?.grace_ms ?? GRACE_MS
+  }
+
   /** @param {string} text */
   write(text) {
     this.#socket?.send(text)
   }
 
-  /**
-   * Return the time of the server's clock at a local instant.
-   * @param {number} instant
-   */
-  wallAt(instant) {
-    return this.welcome.server_ms + instant - this.#welcomedAt
-  }
-
   // The life cycle of the page or app.
-
-  /** What the tab's next page needs to continue the session. */
-  get handover() {
-    const until = Math.min(this.#lingersUntil, Date.now() + this.#graceMs)
-    return { session: this.#session, resume: this.#resume, until }
-  }
-
-  /** @param {Partial<Handover>} handover */
-  #takeOver({ session, resume = 0, until = 0 } = {}) {
-    this.inherit = undefined
-    this.#session = session
-    // A skipped number makes the gateway end the rooms that this page does not join.
-    this.#resume = resume + 1
-    this.#lingersUntil = until
-  }
 
   /**
    * Disconnect until the page is shown again. An open socket would keep it out of the cache.
@@ -192,7 +154,7 @@ export class Connection {
    */
   leavePage(rooms_ms) {
     // The page cannot know whether it is closed or reloaded, so the user keeps her grace period.
-    this.#suspend({ linger_ms: this.#graceMs, rooms_ms }, "the page was left")
+    this.#suspend({ linger_ms: this.graceMs, rooms_ms }, "the page was left")
   }
 
   /**
@@ -201,70 +163,87 @@ export class Connection {
    */
   enterBackground(status) {
     // Otherwise the user would get no push during the grace period. The next hello undoes it.
-    if (status === "away" && this.#session) this.#sayLast({ type: "set", status })
-    if (this.phase === "standing") this.#lingersUntil = Date.now() + this.#graceMs
-    this.#suspend({ linger_ms: this.#session && this.#graceMs }, "the app is in the background")
+    if (status === "away" && this.session.id) this.#sayLast({ type: "set", status })
+    if (this.link.isStanding) this.session.linger(this.graceMs)
     this.tokens.stop()
-    this.#staleTimer?.clear()
-    if (this.welcome) this.#owner.publishStale()
+    this.#suspend({ linger_ms: this.session.id && this.graceMs }, "the app is in the background")
+    this.link.tell()
+  }
+
+  /**
+   * @param {object} bye
+   * @param {string} reason
+   */
+  #suspend(bye, reason) {
+    const wasStanding = this.link.isStanding
+    this.#sayLast({ type: "bye", ...bye })
+    if (!this.link.move("left")) return
+    this.dormancy.stop()
+    this.#hangUp()
+    if (wasStanding) this.#owner.onLink({ state: "lost", reason, retryMs: 0 })
   }
 
   /** End every wait, because the app or its network is back. Any socket may have died meanwhile. */
   wake() {
-    if (this.phase === "ended") return
-    if (this.phase === "standing") return this.#sendProbe()
+    // No timer would end the probe of a dormant device, so it dials while it asks.
+    if (this.link.isStanding && this.dormancy.ms) {
+      this.#heartbeat.ping()
+      return this.#onSilent(true)
+    }
+    if (this.link.isStanding) return this.#heartbeat.wake()
     this.#gateways.startOver()
-    if (this.#attempt) this.#setTimer(this.#steppedAt + PROBE_MS - now(), () => this.#replaceAttempt())
+    if (this.#attempt) this.#setTimer(this.#attempt._steppedAt + PROBE_MS - now(), () => this.#replaceAttempt())
     else this.#dialSoonest()
-    if (this.welcome) this.#owner.publishStale()
+    if (this.welcome) this.link.tell()
   }
 
-  /** Only the answer to this ping counts: other frames may have waited in a socket that is dead by now. */
-  #sendProbe() {
-    // The probe after a missed timer has more time than an app that is opened can wait.
-    if (this.#probe !== undefined && !this.#hasAskedAnew) return
-    this.#hasAskedAnew = false
-    this.#awaitProbe(PROBE_MS)
-    // A page whose heartbeats went on was only behind another tab, and its lists must not blink.
-    if (this.#hasSlept || !globalThis.document) this.#owner.publishStale()
+  /** Handle a timer that has run by itself. */
+  #onTick() {
+    this.#owner.timers.runDue()
+    if (this.link.isStanding && this.dormancy.isClaimed) this.#heartbeat.ping()
+    if (this.link.state === "dormant" && !this.dormancy.isOver) this.#dialSoonest()
+  }
+
+  // Attempts.
+
+  /**
+   * @param {number} ms
+   * @param {() => void} run
+   */
+  #setTimer(ms, run) {
+    this.#timer?.clear()
+    this.#timer = this.#owner.timers.set(run, Math.max(0, ms))
   }
 
   /** @param {number} ms */
-  #awaitProbe(ms) {
-    this.#ping((this.#probe = now()))
-    this.#setTimer(ms, () => {
-      this.#dialSoonest()
-      this.#reportSilence(0)
+  #dialIn(ms) {
+    if (this.link.move("failed")) this.#setTimer(ms, () => this.dial())
+  }
+
+  #dialSoonest() {
+    const pauseMs = this.#gateways.pausedUntil - now()
+    if (pauseMs > 0) this.#dialIn(pauseMs)
+    else this.dial()
+  }
+
+  dial() {
+    if (!this.#owner.mayDial()) return void this.link.move("left")
+    if (!this.link.move(this.dormancy.isOver ? "overslept" : "dialled")) return
+    this.dormancy.start()
+    if (this.link.state === "dormant") {
+      this.#hangUp()
+      return this.link.tell()
+    }
+    this.#gateways.begin()
+    this.#open(this.#gateways.url)
+    this.#awaitGateway()
+  }
+
+  #awaitGateway() {
+    this.#setTimer(this.#gateways.greetingMs, () => {
+      this.#sayByeIfNew()
+      if (this.#attempt) this.#onClose(this.#attempt, "no welcome")
     })
-    this.#markStale()
-  }
-
-  get #hasSlept() {
-    return Date.now() - this.#answeredAt > this.welcome.heartbeat_ms + 2 * this.#answerMs
-  }
-
-  /**
-   * Ask the gateway anew if the program has stood still, as behind a dialog. Return whether it did so.
-   * @param {boolean} byFrame
-   */
-  #askAnewIfMissed(byFrame) {
-    if (this.phase !== "standing" || this.#hasAskedAnew || !isMissed(this.#timer)) return false
-    if (byFrame) this.#noteStillTimers()
-    this.#hasAskedAnew = true
-    if (this.#hasSlept || this.#probe !== undefined) this.#awaitProbe(this.#answerMs)
-    else this.#sendHeartbeat()
-    if (this.#hasSlept) this.#owner.publishStale()
-    return true
-  }
-
-  /** An app is dormant until a timer runs by itself. A page is not: any hidden one has late timers. */
-  #noteStillTimers() {
-    if (this.#isDormant || globalThis.document) return
-    this.#isDormant = true
-    setTimeout(() => {
-      this.#isDormant = false
-      if (this.phase === "standing") this.#ping()
-    }, TRIAL_MS)
   }
 
   #replaceAttempt() {
@@ -274,92 +253,32 @@ export class Connection {
     this.#dialSoonest()
   }
 
-  #dialSoonest() {
-    if (now() < this.#pausedUntil) this.#dialIn(this.#pausedUntil - now())
-    else this.dial()
-  }
-
-  get #graceMs() {
-    return this.welcome?.grace_ms ?? GRACE_MS
-  }
-
-  /**
-   * Close all sockets and plan no other.
-   * @param {object} bye
-   * @param {string} reason
-   */
-  #suspend(bye, reason) {
-    const { url } = this.#gateways
-    this.#sayLast({ type: "bye", ...bye })
-    this.#dropAttempt()
-    if (this.#socket) this.#lost(this.#socket, reason)
-    this.#gateways.url = url
-    this.#timer?.clear()
-    if (this.phase !== "ended") this.phase = "suspended"
-  }
-
-  // Attempts.
-
-  /** @param {number} ms */
-  #dialIn(ms) {
-    if (this.phase === "ended") return // A handler of the loss has closed the client.
-    this.phase = "waiting"
-    this.#setTimer(ms, () => this.dial())
-  }
-
-  /**
-   * @param {number} ms
-   * @param {() => void} run
-   */
-  #setTimer(ms, run) {
-    this.#timer?.clear()
-    this.#timer = this.#owner.timers.set(() => this.#askAnewIfMissed(false) || run(), Math.max(0, ms))
-  }
-
-  dial() {
-    if (!this.#owner.mayDial()) return void (this.phase = "suspended")
-    this.#gateways.begin()
-    this.#open(this.#gateways.url)
-    this.#awaitGateway()
-  }
-
-  #awaitGateway() {
-    this.#setTimer(this.#gateways.greetingMs, () => {
-      this.#sayByeIfNew()
-      if (this.#attempt) this.#lost(this.#attempt, "no welcome")
-    })
-  }
-
   /** A slow gateway may yet open a session for a first hello, which nobody could resume. */
   #sayByeIfNew() {
-    if (!this.#session) this.#sayLast({ type: "bye" })
+    if (!this.session.id) this.#sayLast({ type: "bye" })
   }
 
   /**
-   * Open a gateway's socket. Its possible addresses take turns until one has worked.
    * @param {string} url
-   * @param {boolean} [isLast]
+   * @param {boolean} [isLast] Whether the gateway's other address has failed already.
    */
   #open(url, isLast) {
-    const addresses = (this.#addresses[url] ??= socketsOf(url))
-    const [address] = addresses
-    addresses.reverse()
+    const address = this.#gateways.nextAddress(url)
     /** @type {Socket} */
     const socket = (this.#attempt = new this.#WebSocket(address, SUBPROTOCOL))
-    this.phase = "connecting"
-    this.#steppedAt = now()
+    socket._steppedAt = now()
     socket._gateway = url
     socket.onopen = () => {
       if (socket !== this.#attempt) return
       socket._hasOpened = true
-      this.#addresses[url] = [address]
+      this.#gateways.noteOpened(url, address)
       this.#greet(socket)
     }
     const isActive = () => socket === this.#attempt || socket === this.#socket
     socket.onmessage = ({ data }) => isActive() && this.#receive(JSON.parse(data), socket)
     socket.onclose = ({ code, reason }) => {
       if (!isActive()) return
-      if (isLast || this.#addresses[url].length === 1) this.#lost(socket, reason, code)
+      if (isLast || !this.#gateways.hasOtherAddress(url)) this.#onClose(socket, reason, code)
       else this.#open(url, true)
     }
     socket.onerror = (/** @type {any} */ event) => (socket._error = event?.message) // A close event follows.
@@ -373,16 +292,16 @@ export class Connection {
       const token = await this.tokens.forHello()
       if (socket !== this.#attempt) return
       if (token === LATE) return await this.#redialWithToken(socket)
-      if (this.inherit) this.#takeOver(this.inherit(`${token}`))
-      this.#dropLapsedSession()
-      const session = this.#session
-      socket.send(textOf({ type: "hello", token, session, resume: session && ++this.#resume, ...this.#owner.hello() }))
-      this.phase = "greeting"
-      this.#steppedAt = now()
+      const session = this.session.forHello(`${token}`, this.#owner.onSessionLapsed)
+      const dormant_ms = this.dormancy.ms || undefined
+      socket.send(textOf({ type: "hello", token, ...session, dormant_ms, ...this.#owner.hello() }))
+      this.dormancy.isClaimed = !!dormant_ms
+      this.link.move("greeted")
+      socket._steppedAt = now()
       this.tokens.noteHello(token)
       this.#awaitGateway()
     } catch (error) {
-      if (socket === this.#attempt) this.#lost(socket, `${NO_TOKEN}: ${/** @type {any} */ (error)?.message}`)
+      if (socket === this.#attempt) this.#onClose(socket, `${NO_TOKEN}: ${/** @type {any} */ (error)?.message}`)
     }
   }
 
@@ -399,124 +318,150 @@ export class Connection {
     this.#awaitGateway()
   }
 
-  /** A session that has ended is not resumed, or it would seem to have been in its rooms all the time. */
-  #dropLapsedSession() {
-    if (Date.now() > this.#lingersUntil) {
-      this.#session = undefined
-      this.#resume = 0
-      this.#owner.onSessionLapsed()
-    }
-    this.#lingersUntil = Infinity
-  }
-
   #dropAttempt() {
+    this.#timer?.clear()
     this.#attempt?.close()
     this.#attempt = undefined
   }
 
   // Losses.
 
+  /** @param {Refusal} [refusal] */
+  #dropSocket(refusal) {
+    const socket = this.#socket
+    if (!socket) return
+    this.#heartbeat.stop()
+    this.#socket = undefined
+    socket.close()
+    this.#owner.onClosed(refusal)
+  }
+
+  /** Close all sockets, and plan no other. */
+  #hangUp() {
+    this.#dropAttempt()
+    this.#dropSocket()
+  }
+
   /**
    * Return the reaction to a close; see "Retry, ask again or end" in docs/protocol.md.
    * @param {number} code
-   * @param {boolean} isCurrent
+   * @param {Socket} socket
+   * @returns {Loss["reaction"]}
    */
-  #reactionTo(code, isCurrent) {
+  #reactionTo(code, socket) {
     if (code === UNAUTHORIZED && this.tokens.mayAskAgain) return "ask"
-    // A later hello of this client may have moved the session.
-    if (code === REPLACED && isCurrent && this.#resume > this.#welcomedAs) return "retry"
+    if (code === REPLACED && socket === this.#socket && this.session.mayHaveMoved) return "retry"
     // The previous page's session is of no use, for example after a login as another user.
-    if ([KICKED, REPLACED].includes(code) && this.#session && !this.welcome) return "restart"
+    if ([KICKED, REPLACED].includes(code) && this.session.id && !this.welcome) return "restart"
     return code >= 4400 && code < 4500 ? "end" : "retry"
   }
 
   /**
-   * Handle a lost connection or a failed attempt. Without a code, the client abandons it.
+   * Handle a socket that has closed. Without a code, the client abandons it.
    * @param {Socket} socket
    */
-  #lost(socket, reason = "", code = 0) {
-    const isCurrent = socket === this.#socket
-    const wasStanding = this.phase === "standing"
-    let message = this.#closeHint.message ?? reason
-    const reaction = this.#reactionTo(code, isCurrent)
-    if (reaction === "end") return this.#fail(code, message)
-    socket.close()
-    if (isCurrent) {
-      this.#socket = undefined
-      if (wasStanding) this.phase = "waiting"
-      this.#markStale()
-      // Resending the frame would close the next connection too.
-      this.#owner.onClosed(code === TOO_BIG ? { code: "too_big", message } : undefined)
-      if (this.#attempt) return
-    }
-    this.#attempt = undefined
-    if (reaction === "restart") {
-      this.#session = undefined
-      return this.#dialIn(0)
-    }
-    const hint = code === DRAINED ? { jitter_ms: JITTER_MS, ...this.#closeHint } : this.#closeHint
-    this.#closeHint = {}
-    const wait = reaction === "ask" ? this.tokens.noteRefusal(hint.code === "token_expired") : this.#gateways.waitMs(hint)
-    if (reaction === "ask") this.#pausedUntil = now() + wait
-    if (hint.retry_after_ms) this.#gateways.noteAlive()
-    // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
-    if (wasStanding) this.#gateways.advance(hint.gateways)
-    // For an unresponsive gateway, `#onUnresponsive` has already chosen the next one.
-    else if (!isCurrent) this.#gateways.advance()
-    this.#dialIn(wait)
-    // An unresponsive gateway may have recovered during the failed attempt.
-    this.#ping()
-    if (wasStanding) {
-      // Delay the events for stale state, so that users do not see a short interruption.
-      this.#staleTimer?.clear()
-      this.#staleTimer = this.#owner.timers.set(this.#owner.publishStale, this.#answerMs)
-    } else if (reaction !== "ask" && !reason.startsWith(NO_TOKEN)) {
-      // Once the client has been connected, the loss itself was reported.
-      if (this.welcome) return
-      if (!socket._hasOpened || !message) message = noConnection(socket._gateway, socket._error ?? message)
-    }
-    if (!wasStanding || reaction === "ask") this.#owner.warn({ code: reaction === "ask" ? code : "unavailable", message })
-    const dialsNow = wasStanding && reaction === "retry" && code !== IDLE && !hint.retry_after_ms && this.#cannotWait
-    this.#owner.onLink({ state: "lost", reason: message, retryMs: dialsNow ? 0 : wait })
-    if (dialsNow && this.phase === "waiting") this.dial()
-  }
-
-  /** Whether no timer may end the wait after a loss. A connection that was short gets no such haste. */
-  get #cannotWait() {
-    const isInBackground = !globalThis.document && this.#owner.isHidden() && now() >= this.#pausedUntil
-    return (this.#isDormant || isInBackground) && now() - this.#welcomedAt > ANSWER_MS
-  }
-
-  /** Report stale state, and try another gateway unless this one responds first. */
-  #onUnresponsive() {
-    // Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
-    const wait = this.#answerMs * (1 + this.#random())
-    this.#gateways.advance()
-    this.#dialIn(wait)
-    this.#reportSilence(wait)
-  }
-
-  /** @param {number} retryMs */
-  #reportSilence(retryMs) {
-    this.#markStale()
-    this.#owner.publishStale()
-    this.#owner.onLink({ state: "lost", reason: "no answer", retryMs })
+  #onClose(socket, reason = "", code = 0) {
+    const hint = { jitter_ms: code === DRAINED ? JITTER_MS : undefined, ...socket._hint }
+    const loss = { code, hint, message: hint.message ?? reason, reaction: this.#reactionTo(code, socket) }
+    if (loss.reaction === "end") return this.#fail(code, loss.message)
+    if (code === IDLE && reason === OVERSLEPT) this.dormancy.spend()
+    if (socket === this.#attempt) return this.#onAttemptFailed(socket, loss)
+    const wasStanding = this.link.isStanding
+    if (wasStanding) this.link.move("failed")
+    // Resending the frame would close the next connection too.
+    this.#dropSocket(code === TOO_BIG ? { code: "too_big", message: loss.message } : undefined)
+    if (this.link.state !== "waiting") return // An attempt is under way, or a handler has closed the client.
+    if (wasStanding) return this.#onLost(socket, loss)
+    // This was the fallback, whose silence has been reported and has chosen the next gateway.
+    const retryMs = this.#dialAfter(loss)
+    if (loss.reaction === "ask") this.#report(loss, retryMs)
   }
 
   /**
-   * Continue on the fallback, which has responded. No frame was missed.
    * @param {Socket} socket
+   * @param {Loss} loss
    */
-  #recover(socket) {
-    this.#dropAttempt()
-    this.#gateways.url = socket._gateway
-    this.#stand()
-    this.#owner.clearStale()
-    this.#owner.onLink({ state: "live", resumed: true })
+  #onLost(socket, loss) {
+    const { code, hint, reaction } = loss
+    const retryMs = this.#dialAfter(loss)
+    // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
+    this.#gateways.advance(hint.gateways)
+    const mayHurry = reaction === "ask" ? hint.code === "token_expired" : code !== IDLE && !hint.retry_after_ms
+    const dialsNow = mayHurry && this.#cannotWait(hint, socket)
+    this.#report(loss, dialsNow ? 0 : retryMs, reaction !== "ask")
+    if (dialsNow && this.link.state === "waiting") this.dial()
   }
 
-  #markStale() {
-    this.#owner.markStale(this.wallAt(this.#receivedAt))
+  /**
+   * @param {Socket} socket
+   * @param {Loss} loss
+   */
+  #onAttemptFailed(socket, loss) {
+    this.#dropAttempt()
+    if (loss.reaction === "restart") {
+      this.session.id = undefined
+      return this.#dialIn(0)
+    }
+    const retryMs = this.#dialAfter(loss)
+    this.#gateways.advance()
+    // An unresponsive gateway may have recovered during the failed attempt.
+    if (this.#socket) this.#heartbeat.ping()
+    if (loss.reaction === "ask" || loss.message.startsWith(NO_TOKEN)) return this.#report(loss, retryMs)
+    // Once the client has been connected, the loss itself was reported.
+    if (this.welcome) return
+    const isExplained = socket._hasOpened && loss.message
+    this.#report({ ...loss, message: isExplained || noConnection(socket._gateway, socket._error ?? loss.message) }, retryMs)
+  }
+
+  /**
+   * Plan the next dial, and return the wait.
+   * @param {Loss} loss
+   */
+  #dialAfter({ hint, reaction }) {
+    const gateways = this.#gateways
+    const waitMs = reaction === "ask" ? this.tokens.noteRefusal(hint.code === "token_expired") : gateways.waitMs(hint)
+    if (reaction === "ask") gateways.pausedUntil = now() + waitMs
+    if (hint.retry_after_ms) gateways.noteAlive()
+    this.#dialIn(waitMs)
+    return waitMs
+  }
+
+  /**
+   * @param {Loss} loss
+   * @param {number} retryMs
+   * @param {boolean} [isRoutine] Whether it needs no warning.
+   */
+  #report({ code, message, reaction }, retryMs, isRoutine) {
+    if (!isRoutine) this.#owner.warn({ code: reaction === "ask" ? code : "unavailable", message })
+    this.#owner.onLink({ state: "lost", reason: message, retryMs })
+  }
+
+  /**
+   * Return whether no timer may end the wait after a loss. A connection that was short gets no such haste.
+   * @param {Hint} hint
+   * @param {Socket} socket
+   */
+  #cannotWait({ retry_in_ms }, socket) {
+    const isInBackground = !globalThis.document && this.#owner.isHidden() && !(retry_in_ms && now() < this.#gateways.pausedUntil)
+    return (this.dormancy.isDormant || isInBackground) && now() - socket._steppedAt > ANSWER_MS
+  }
+
+  /**
+   * Keep the socket as the fallback, and try again.
+   * @param {boolean} wasProbe
+   */
+  #onSilent(wasProbe) {
+    // Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
+    const retryMs = wasProbe ? 0 : this.#heartbeat.answerMs * (1 + this.#random())
+    this.#heartbeat.stop()
+    this.link.move("failed")
+    if (wasProbe) this.#dialSoonest()
+    else {
+      this.#gateways.advance()
+      this.#dialIn(retryMs)
+    }
+    this.link.tell()
+    this.#owner.onLink({ state: "lost", reason: "no answer", retryMs })
   }
 
   // The end.
@@ -526,7 +471,7 @@ export class Connection {
    * @param {object} frame
    */
   #sayLast(frame) {
-    for (const socket of [this.phase === "greeting" ? this.#attempt : undefined, this.#socket]) {
+    for (const socket of [this.link.state === "greeting" ? this.#attempt : undefined, this.#socket]) {
       if (socket?.readyState === OPEN) socket.send(textOf(frame))
     }
   }
@@ -539,11 +484,6 @@ export class Connection {
   leave(code, message) {
     this.#sayLast({ type: "bye" })
     this.#end(code, message)
-  }
-
-  #leaveOtherUser() {
-    this.#sayLast({ type: "bye" })
-    this.#fail(KICKED, OTHER_USER)
   }
 
   /**
@@ -561,88 +501,55 @@ export class Connection {
    * @param {string} message
    */
   #end(code, message) {
-    if (this.phase === "ended") return
-    this.phase = "ended"
-    this.#timer?.clear()
-    this.#staleTimer?.clear()
+    if (!this.link.move("ended")) return
+    this.dormancy.stop()
     this.tokens.stop()
-    this.#dropAttempt()
-    this.#socket?.close()
-    this.#socket = undefined
+    this.#hangUp()
     this.#owner.onEnd(code, message)
   }
 
-  // A standing connection.
-
-  #stand() {
-    this.phase = "standing"
-    this.#probe = undefined
-    this.#noteAnswer()
-    this.#pausedUntil = 0
-    this.#gateways.startOver()
-    this.tokens.noteConnected()
-    this.#beat()
-  }
-
-  get #answerMs() {
-    return Math.min(ANSWER_MS, this.welcome.lease_ms / 4)
-  }
-
-  #noteAnswer() {
-    this.#answeredAt = Date.now()
-    this.#hasAskedAnew = false
-  }
-
-  /** @param {number} [t] */
-  #ping(t) {
-    this.#owner.send({ type: "ping", t, dormant: this.#isDormant || undefined })
-  }
-
-  /** Ping periodically, regardless of other traffic, because an open connection may be dead. */
-  #beat() {
-    this.#setTimer(this.welcome.heartbeat_ms * (0.8 + 0.2 * this.#random()), () => this.#sendHeartbeat())
-  }
-
-  #sendHeartbeat() {
-    const asked = now()
-    this.#ping()
-    this.#setTimer(this.#answerMs, () => (this.#receivedAt < asked ? this.#onUnresponsive() : this.#beat()))
-  }
+  // Frames.
 
   /**
    * @param {any} frame
    * @param {Socket} socket
    */
   #receive(frame, socket) {
-    if (socket === this.#socket) {
-      this.#askAnewIfMissed(true) // Before the frame, which may be old.
-      this.#receivedAt = now()
-      if (this.phase !== "standing") this.#recover(socket)
-    }
+    if (socket === this.#socket) this.#heartbeat.noteFrame()
+    if (this.link.state === "ended") return // A handler has closed the client.
     if (frame.type === "welcome") this.#onWelcome(frame, socket)
     else if (frame.type === "err" && !frame.id && !frame.target) this.#onError(frame, socket)
-    else if (frame.type === "pong") this.#onPong(frame)
     else if (frame.type === "goaway") {
-      this.#pausedUntil = now() + (frame.retry_in_ms ?? 0)
-      this.#closeHint = { jitter_ms: 0, ...frame }
+      this.#gateways.pausedUntil = now() + (frame.retry_in_ms ?? 0)
+      socket._hint = { jitter_ms: 0, ...frame }
       this.#gateways.add(frame.gateways)
-    } else if (this.#owner.onFrame(frame)) this.#lost(socket, "part missing")
-    this.#owner.timers.runMissed()
+    } else if (socket !== this.#socket) return
+    else {
+      const isPong = frame.type === "pong"
+      if (!isPong && this.#owner.onFrame(frame)) this.#onClose(socket, "part missing")
+      // After the frame, or what it replaces would be certain for a moment.
+      if (socket === this.#socket && !this.link.isStanding) this.#fallBack(socket)
+      if (socket === this.#socket && isPong) this.#heartbeat.onPong(frame)
+    }
+    this.#owner.timers.runDue()
   }
 
-  /** @param {{ t?: number, prompt?: boolean }} pong */
-  #onPong({ t, prompt }) {
-    const probe = this.#probe
-    if (probe !== undefined && t !== probe) return
-    if (prompt) {
-      this.#noteStillTimers()
-      this.#ping()
-    } else this.#noteAnswer()
-    this.#probe = undefined
-    // Background pages run chained timers only once a minute, which is too late for a lease.
-    // If this timer is late too, the gateway prompts for the ping: frames are not throttled.
-    this.#beat()
-    if (probe !== undefined) this.#owner.clearStale()
+  /**
+   * Continue on the fallback, which has responded. No frame was missed.
+   * @param {Socket} socket
+   */
+  #fallBack(socket) {
+    this.#dropAttempt()
+    this.#gateways.url = socket._gateway
+    this.#noteStanding()
+    this.#heartbeat.resume()
+    this.#owner.onLink({ state: "live", resumed: true })
+  }
+
+  #noteStanding() {
+    this.#gateways.pausedUntil = 0
+    this.#gateways.startOver()
+    this.tokens.noteConnected()
   }
 
   /**
@@ -651,15 +558,19 @@ export class Connection {
    * @param {Socket} socket
    */
   #onError(frame, socket) {
-    // Of the frames without an id, only the renewal of a token can be forbidden.
-    if (frame.code === "forbidden" && socket === this.#socket) return this.#leaveOtherUser()
-    if (OF_A_TOKEN.includes(frame.code) && socket === this.#socket) this.tokens.noteRefusedRenewal(frame)
-    this.#closeHint = frame
-    this.#pausedUntil = now() + (frame.retry_after_ms ?? 0)
-    if (socket !== this.#attempt || !isInvalid(frame)) return
-    // Every later hello would be invalid too, unless a pending request was the cause.
-    if (this.#owner.dropInvalid(frame)) this.#lost(socket)
-    else this.#fail(BAD, frame.message)
+    socket._hint = frame
+    this.#gateways.pausedUntil = now() + (frame.retry_after_ms ?? 0)
+    if (socket === this.#attempt) {
+      if (!isInvalid(frame)) return
+      // Every later hello would be invalid too, unless a pending request was the cause.
+      if (this.#owner.dropInvalid(frame)) this.#onClose(socket)
+      else this.#fail(BAD, frame.message)
+    } else if (frame.code === "forbidden") {
+      // Of the frames without an id, only the renewal of a token can be forbidden.
+      this.#sayLast({ type: "bye" })
+      this.#fail(KICKED, OTHER_USER)
+    } else if (OF_A_TOKEN.includes(frame.code)) this.tokens.noteRefusedRenewal(frame)
+    else this.#owner.onUnreadable(frame)
   }
 
   /**
@@ -668,22 +579,25 @@ export class Connection {
    * @param {Socket} socket
    */
   #onWelcome(welcome, socket) {
-    if (this.tokens.noteWelcome(socket === this.#socket)) this.#owner.onNewToken()
-    if (socket === this.#attempt) {
-      const resumed = this.welcome?.session === welcome.session
+    const isRenewal = socket === this.#socket
+    if (!isRenewal && !this.link.move("welcomed")) return
+    const isNewToken = this.tokens.noteWelcome(isRenewal)
+    const resumed = this.welcome?.session === welcome.session
+    this.tokens.renewWithin(welcome.token_ms)
+    if (!isRenewal) {
+      this.#timer?.clear()
       this.#socket?.close()
       this.#socket = socket
       this.#attempt = undefined
       this.welcome = welcome
-      this.#session = welcome.session
-      this.#welcomedAs = this.#resume
-      this.#welcomedAt = this.#receivedAt = now()
-      this.#closeHint = {}
+      this.session.noteWelcome(welcome.session)
+      this.clock.set(welcome.server_ms)
       this.#gateways.follow(welcome)
-      this.#stand()
+      this.#heartbeat.start(socket._steppedAt)
+      this.#noteStanding()
       this.#owner.onWelcome()
       this.#owner.onLink({ state: "live", resumed })
     }
-    this.tokens.renewWithin(welcome.token_ms)
+    if (isNewToken) this.#owner.onNewToken()
   }
 }

@@ -294,6 +294,15 @@ export class Tokens {
     this.#timer = this.#client.timers.set(() => this.renew(), resendMs(refusal.retry_after_ms))
   }
 
+  /**
+   * Return a function that gives a refusal without an id to a renewal that is still unanswered.
+   * @param {import("./errors.js").Refusal} refusal
+   */
+  suspect(refusal) {
+    const wasWaiting = this.#waiting.length > 0
+    return () => wasWaiting && this.noteRefusedRenewal(refusal)
+  }
+
   stop() {
     this.#timer?.clear()
   }

@@ -16,6 +16,7 @@ export class Device {
   #client
   #chosen
   #leaves
+  #hasAppState
   #isHidden = false
   /** Whether the device is shown again, which counts from the next wake-up. */
   #isReturning = false
@@ -36,6 +37,7 @@ export class Device {
    * @param {(error: Error) => void} client.onRefused
    * @param {(report: () => void) => void} client.noteUse
    * @param {(status: DeviceStatus) => void} client.leave Disconnects, and shows this status meanwhile.
+   * @param {() => void} client.noteShown
    * @param {() => void} client.wake
    */
   constructor({ status = "online", activity, appState, background = "away" }, client) {
@@ -43,9 +45,10 @@ export class Device {
     this.#client = client
     this.#chosen = status
     this.#leaves = background === "leave"
+    this.#hasAppState = !!appState
     const isPage = !!globalThis.document
     if (this.#leaves && !appState && !isPage) throw new TypeError('outside a page, background: "leave" needs appState')
-    if (isPage && activity) for (const type of INPUT_EVENTS) this.#listen(type, this.note)
+    if (isPage && activity !== false) for (const type of INPUT_EVENTS) this.#listen(type, this.note)
     if (isPage && (this.#leaves ? !appState : activity)) {
       this.#listen("visibilitychange", this.#onVisibility)
       if (document.hidden) this.#onVisibility()
@@ -57,8 +60,9 @@ export class Device {
     }
   }
 
+  /** Undefined for a program that is no page and has no `appState`. */
   get isHidden() {
-    return this.#isHidden
+    return this.#isHidden || (globalThis.document ? !!document.hidden : this.#hasAppState ? false : undefined)
   }
 
   /** Whether the client must stay without a connection. */
@@ -119,6 +123,7 @@ export class Device {
    * @param {string | null} state
    */
   #onAppState = (state) => {
+    if (!this.#isHidden) this.#client.noteShown()
     if (state === "background") this.#hide()
     else if (state !== "inactive") this.#show()
   }

@@ -32,8 +32,16 @@ const addressOf = (given) => {
   return url.replace(/^(\w+:\/\/[^/?]+)\/?(?=\?|$)/, "$1/ws")
 }
 
+/**
+ * Return where a gateway's socket may be: a path is a prefix, or a proxy's name for `/ws`.
+ * @param {string} url
+ */
+const socketsOf = (url) => (/^[^?]*\/ws(\?|$)/.test(url) ? [url] : [url.replace(/\/?(?=\?|$)/, "/ws"), url])
+
 export class Gateways {
   #random
+  /** @type {Record<string, string[]>} The possible addresses of each gateway's socket, the next to try first. */
+  #addresses = {}
   /** @type {string[]} */
   #urls = []
   /** Attempts since the last established connection. */
@@ -46,6 +54,8 @@ export class Gateways {
   #backoffMsMax
   /** How long the current attempt waits for its socket, and then for its welcome. */
   greetingMs = 0
+  /** The end of the pause that a gateway has asked for. No wake-up shortens it. */
+  pausedUntil = 0
 
   /**
    * @param {string | string[]} urls
@@ -83,6 +93,30 @@ export class Gateways {
     const isSecure = this.given[0].startsWith("wss:")
     const learnt = urls.map(addressOf).filter((url) => url.startsWith("wss:") || !isSecure)
     this.#urls = [...new Set([...this.given, ...learnt])]
+  }
+
+  /**
+   * Return the address of a gateway's socket. The possible ones take turns until one has worked.
+   * @param {string} url
+   */
+  nextAddress(url) {
+    const addresses = (this.#addresses[url] ??= socketsOf(url))
+    const [address] = addresses
+    addresses.reverse()
+    return address
+  }
+
+  /** @param {string} url */
+  hasOtherAddress(url) {
+    return this.#addresses[url].length > 1
+  }
+
+  /**
+   * @param {string} url
+   * @param {string} address
+   */
+  noteOpened(url, address) {
+    this.#addresses[url] = [address]
   }
 
   /** Forget the backoff. */

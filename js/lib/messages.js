@@ -166,6 +166,10 @@ export class Typing extends Emitter {
     return this.#messages.send("typing", { typing })
   }
 
+  _clear() {
+    for (const user of this.users) this._note(user, false)
+  }
+
   /**
    * @param {string} user
    * @param {boolean} isTyping

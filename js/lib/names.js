@@ -1,5 +1,7 @@
 // The names of users and rooms, and their topics.
 
+import { wellFormed } from "./values.js"
+
 /**
  * Return what is wrong with a name that is no string.
  * @param {"user" | "room"} kind
@@ -11,12 +13,19 @@ export const wrongName = (kind, name) =>
     : `a ${kind} must be a string, not ${name ? `of the type ${typeof name}` : name}`
 
 /**
+ * Return a name as a gateway spells it, or undefined if it is no string.
+ * @param {unknown} name
+ */
+export const spelling = (name) => (typeof name === "string" ? wellFormed(name).normalize() : undefined)
+
+/**
  * @param {"user" | "room"} kind
  * @param {unknown} name
  */
 const normalized = (kind, name) => {
-  if (typeof name !== "string") throw new TypeError(wrongName(kind, name))
-  return name.normalize()
+  const spelt = spelling(name)
+  if (spelt === undefined) throw new TypeError(wrongName(kind, name))
+  return spelt
 }
 
 /** @param {string | string[]} users */
@@ -43,11 +52,11 @@ const byName = (Kind) =>
   class extends Kind {
     /** @param {string} name */
     has(name) {
-      return super.has(name?.normalize?.())
+      return super.has(spelling(name))
     }
     /** @param {string} name */
     get(name) {
-      return super.get(name?.normalize?.())
+      return super.get(spelling(name))
     }
   }
 /** @type {SetConstructor} */

@@ -5,7 +5,7 @@
 
 import { claimsOf } from "./credentials.js"
 
-/** @typedef {import("./connection.js").Handover & { owner: string, rank: number }} Stored */
+/** @typedef {import("./session.js").Handover & { owner: string, rank: number }} Stored */
 
 const PAGE_EVENTS = ["pagehide", "pageshow", "visibilitychange", "online"]
 
@@ -46,6 +46,7 @@ const changeStored = (url, change) => {
  * @param {number} [roomLingerMs]
  */
 export const followPage = (connection, wake, roomLingerMs) => {
+  const { session } = connection
   let [owner, rank] = ["", 0]
   while (ranks.has(rank)) rank += 1
   ranks.add(rank)
@@ -66,17 +67,17 @@ export const followPage = (connection, wake, roomLingerMs) => {
   /** @param {Event & { persisted?: boolean }} event */
   const onPage = ({ type, persisted }) => {
     if (type === "pagehide") {
-      const { handover } = connection
+      const handover = session.handover(connection.graceMs)
       // A client that has not taken its handover yet leaves it where it is.
-      if (handover.session && !connection.inherit) changeStored(connection.firstUrl, (all) => [...all, { ...handover, owner, rank }])
+      if (handover.session && !session.inherit) changeStored(connection.firstUrl, (all) => [...all, { ...handover, owner, rank }])
       return connection.leavePage(roomLingerMs)
     }
     // The pages since have counted the session's resumes, or have ended it.
-    if (type === "pageshow" && persisted) connection.inherit = inherit
+    if (type === "pageshow" && persisted) session.inherit = inherit
     if (type === "pageshow" ? persisted : type === "online" || !document.hidden) wake()
   }
 
-  connection.inherit = inherit
+  session.inherit = inherit
   for (const type of PAGE_EVENTS) globalThis.addEventListener?.(type, onPage)
   return () => {
     ranks.delete(rank)

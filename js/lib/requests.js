@@ -3,6 +3,7 @@
 import { PresenceError, isTemporary, quietly } from "./errors.js"
 import { userOf } from "./names.js"
 import { now, resendMs } from "./time.js"
+import { textOf } from "./values.js"
 
 /** @typedef {import("./errors.js").Refusal} Refusal */
 
@@ -54,12 +55,6 @@ const laneOf = ({ type, topic, topics, users }) => (type === AMEND ? AMEND : use
 export const aged = ({ at = NaN, ...frame }) => ({ ...frame, age_ms: now() - at || undefined })
 
 /**
- * Serialise a frame. Replace lone surrogates (half an emoji), which a gateway refuses.
- * @param {object} frame
- */
-export const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellFormed?.() ?? value)
-
-/**
  * @template Name
  * @param {Name[]} names
  */
@@ -82,7 +77,7 @@ const isOversized = (text) => text.length * 3 > FRAME_BYTES_MAX && bytesOf(text)
  * @param {Frame} frame
  */
 export const checkFrame = (frame) => {
-  const text = JSON.stringify(frame, (_, value) => {
+  const text = textOf(frame, (_, value) => {
     if (typeof value !== "number" || Number.isFinite(value)) return value
     // JSON would turn it into null, which removes a field.
     throw new PresenceError({ code: "bad_frame", message: "a number is NaN or infinite" })
@@ -97,6 +92,8 @@ export class Requests {
   #flights = new Map()
   /** @type {Map<number, (answer?: Answer) => void>} The frames that no later connection repeats. */
   #once = new Map()
+  /** @type {Map<number, Frame>} The frames that were written on this connection, and have no answer. */
+  #written = new Map()
   /** @type {Map<string | undefined, (Frame | { isOpen: boolean })[]>} Frames behind their gates. */
   #lanes = new Map()
   /** The `sub`s of whole rooms in this turn of the event loop: their number, and those that wait. */
@@ -247,8 +244,18 @@ export class Requests {
     if (isSettled || !this.#client.isOpen()) return
     const text = textOf(aged(frame))
     // A frame can grow after `checkFrame`: by its id, or when patches are merged.
-    if (!isOversized(text)) this.#client.write(text, frame)
-    else if (id) queueMicrotask(() => this.answer(id, OVERSIZED))
+    if (isOversized(text)) return void (id && queueMicrotask(() => this.answer(id, OVERSIZED)))
+    if (id) this.#written.set(id, frame)
+    this.#client.write(text, frame)
+  }
+
+  /**
+   * Return a function that gives a refusal without an id to each frame so far that is still unanswered.
+   * @param {Refusal} refusal
+   */
+  suspect(refusal) {
+    const suspects = [...this.#written]
+    return () => suspects.forEach(([id, frame]) => this.#written.get(id) === frame && this.answer(id, refusal))
   }
 
   /**
@@ -279,6 +286,7 @@ export class Requests {
    * @param {Answer} answer
    */
   answer(id, answer) {
+    this.#written.delete(id)
     this.#once.get(id)?.(answer)
     this.#once.delete(id)
     const flight = this.#flights.get(id)
@@ -299,6 +307,7 @@ export class Requests {
    */
   disconnect(refusal) {
     this.#lanes.clear()
+    this.#written.clear()
     this.#batch = []
     if (refusal) this.answerAll(refusal)
     for (const done of this.#once.values()) done(refusal)

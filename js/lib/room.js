@@ -36,8 +36,8 @@ export class Room extends Emitter {
   #parts
   /** @type {View} */
   #view = COMPLETE
-  /** @type {View | undefined} Overrides `#view` while no gateway confirms the local state. */
-  #staleView
+  /** @type {import("./link.js").Doubt | undefined} Set while the entries wait for the gateway to send them again. */
+  #held
   /** @type {Partial<View>} The view that the handlers got last. The first is always told, whatever it is. */
   #publishedView = {}
   /** The refs of the entries for which only an earlier gateway has vouched. */
@@ -84,11 +84,22 @@ export class Room extends Emitter {
 
   /** @returns {View} */
   get view() {
-    const view = this.#staleView ?? (this.#wasSynced || this.#counted || this.#viewReceived ? this.#view : { quality: "starting" })
+    const view = this.#vouchedView
     if (!this.#unconfirmed.size) return view
     // The room stays as it was until the snapshot or the checksum that follows a complete view.
     const { quality } = view.quality === "complete" ? /** @type {View} */ (this.#publishedView) : view
     return { ...view, quality, unreachable: [...new Set([...this.#unconfirmed, ...(view.unreachable ?? [])])].sort() }
+  }
+
+  /** @returns {View} */
+  get #vouchedView() {
+    const { doubt } = this.#client._link
+    const isLoaded = this.#wasSynced || this.#counted
+    // A gateway that has not sent the entries yet can still say that they are in doubt.
+    const isDoubted = this.#viewReceived && this.#view.quality !== "complete"
+    if (!doubt && (isDoubted || (isLoaded && !this.#held))) return this.#view
+    if (!isLoaded && !isDoubted) return { quality: "starting" }
+    return { quality: "partial", ...(this.#held ?? doubt), unreachable: this.#view.unreachable }
   }
 
   get count() {
@@ -151,34 +162,36 @@ export class Room extends Emitter {
     // The previous `ready` promise, if still pending, follows the new one.
     before?.(this.ready)
     this._unsync()
+    this.#doubtEntries()
     this.cursor = undefined
     this.keys = keys
     this.#client._sub(this)
   }
 
   /**
-   * End the room's messages, because this client no longer observes it.
+   * End the room's messages and its certainty, because this client no longer observes it.
    * @param {Error} error
    */
   _close(error) {
     this._reject?.(error)
     this._messages.close()
-    for (const user of this.typing.users) this.typing._note(user, false)
+    this._unsync()
+    this.#held ??= this.#client._link.contact
+    this.typing._clear()
   }
 
-  /** Empty the room, because this client may no longer watch it. */
+  /** Empty the room, because this client may not watch it, for now or for good. It must not look complete. */
   _clear() {
     this._unsync()
-    this.#counted = undefined
+    this.cursor = this.#counted = this.#held = undefined
+    this.#wasSynced = false
     this.#change([...this.entries.values()], [])
     this._publishView()
   }
 
-  /** Empty the room until a permit opens it again. It must not look complete meanwhile. */
-  _suspend() {
-    this.cursor = this.#staleView = undefined
-    this.#wasSynced = false
-    this._clear()
+  /** Note that the gateway does not keep the entries up to date, until it sends them again. */
+  #doubtEntries() {
+    if (this.#wasSynced || this.#counted) this.#held ??= this.#client._link.beginDoubt()
   }
 
   _unsync() {
@@ -232,10 +245,12 @@ export class Room extends Emitter {
    * @param {import("../presence.js").Count} frame
    */
   _count({ users, devices }) {
-    if (this.keys) return
-    this.#counted = { users, devices }
+    if (!this.keys) this.#counted = { users, devices }
     if (this._countsOnly) this.#noteSynced()
-    else if (!this.#staleView) this._publishView()
+    else {
+      this.#doubtEntries()
+      this._publishView()
+    }
     this.#publishCount()
   }
 
@@ -249,7 +264,8 @@ export class Room extends Emitter {
   /** @param {import("../presence.js").MessageEvent<any> & { type: string, topic: string }} frame */
   _message({ type, topic, event, payload, user, ...sender }) {
     const isTyping = event === "typing" && typeof payload?.typing === "boolean"
-    if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing)
+    // While the link is in doubt, the frame may have waited for longer than anybody types.
+    if (isTyping && user && user !== this.#client.user) this.typing._note(user, payload.typing && !this.#client._link.doubt)
     this._messages._fire(event, { event, payload, user, ...sender })
   }
 
@@ -258,26 +274,21 @@ export class Room extends Emitter {
     this.#viewReceived = true
     this.#view = view
     if (view.quality === "starting" && !this.synced) this.#confirmOnly([])
-    this.#clearStale()
+    if (this.synced || view.quality !== "complete") this._publishView()
   }
 
-  /**
-   * Mark the state as stale. Fires no event, so that a short interruption goes unnoticed.
-   * @param {string} silent
-   * @param {number} as_of
-   */
-  _markStale(silent, as_of) {
-    const { unreachable } = this.view
-    this.#staleView ??= { quality: "partial", silent: [silent], as_of, unreachable }
+  // What the link calls.
+
+  _hold() {
+    this.#held ??= this.#client._link.doubt
   }
 
-  /** Note that the connection answers again. What it has not loaded yet stays stale. */
-  _recover() {
-    if (this.synced || this.#viewReceived) this.#clearStale()
+  get _hasUntoldDoubt() {
+    return this.#publishedView.quality === "complete" && this.view.quality !== "complete"
   }
 
-  #clearStale() {
-    this.#staleView = undefined
+  _publish() {
+    if (this.#client._link.doubt) this.typing._clear()
     this._publishView()
   }
 
@@ -326,10 +337,11 @@ export class Room extends Emitter {
 
   #noteSynced() {
     this.synced = true
+    this.#held = undefined
     this._isAwaited = false
     this._resolve?.(this)
     // A gateway with a partial view would have sent that view first.
-    if (this.#viewReceived) this.#clearStale()
+    if (this.#viewReceived) this._publishView()
     else this._view(COMPLETE)
   }
 }

@@ -1,4 +1,22 @@
-// Merges and compares the JSON values of frames.
+// Serialises, merges and compares the JSON values of frames.
+
+/** Half an emoji, which a gateway refuses. Not every engine has `toWellFormed`. */
+const SURROGATES = /[\ud800-\udbff][\udc00-\udfff]|([\ud800-\udfff])/g
+/** The same as `JSON.stringify` writes it. */
+const ESCAPES = /\\\\|(\\ud[89a-f]..)/gi
+
+/**
+ * @param {string} text
+ * @param {RegExp} halves
+ */
+export const wellFormed = (text, halves = SURROGATES) => text.replace(halves, (found, half) => (half ? "\ufffd" : found))
+
+/**
+ * Serialise a frame, with well-formed keys and values.
+ * @param {object} frame
+ * @param {(key: string, value: any) => unknown} [check]
+ */
+export const textOf = (frame, check) => wellFormed(wellFormed(JSON.stringify(frame, check), ESCAPES))
 
 /**
  * Return whether the value serialises as a JSON object.

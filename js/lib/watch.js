@@ -99,6 +99,8 @@ export class Watch extends Emitter {
   close() {
     this.#client._watches.delete(this)
     this.#client._unsub([...this.users])
+    // No gateway vouches for these any more.
+    this._mark([...this.statuses.values()].map((status) => ({ as_of: this.#client._link.contact?.as_of, ...status })))
   }
 
   /**
@@ -139,6 +141,10 @@ export class Watch extends Emitter {
   /** Keep the marks of a connection that is replaced, until each status is sent again. */
   _hold() {
     this.#received = new Map(this.statuses)
+  }
+
+  get _hasUntoldDoubt() {
+    return [...this.statuses].some(([user, { certain }]) => !certain && this.#published.get(user)?.certain)
   }
 
   /** @param {Iterable<Received>} received */

@@ -925,6 +925,50 @@ test("durations do not depend on the wall clock", async () => {
   assert.equal((await peer.open()).idle_ms, 2_001)
 })
 
+test("a sleep counts for the time since the last use, and for the age of an intent", async () => {
+  const peer = new Peer()
+  await peer.stand()
+  await peer.lose()
+  peer.client.setIntent({ status: "dnd" }).catch(() => {})
+  const awakeMs = performance.now()
+  mock.method(performance, "now", () => awakeMs)
+  await peer.pass(3_600_000)
+  assert.equal((await peer.open()).idle_ms, 3_600_000)
+  await peer.tell(WELCOME)
+  assert.equal(peer.said()[0].age_ms, 3_600_000)
+})
+
+test("a clock that is set forward dates nothing in the future, once the gateway has answered", async () => {
+  const peer = new Peer()
+  await peer.stand({ server_ms: 70_000 })
+  const [date, uptime] = [Date.now(), performance.now()]
+  mock.method(performance, "now", () => uptime)
+  mock.timers.setTime(date + 3_600_000)
+  await peer.pass(0)
+  await peer.tell({ type: "pong", t: peer.said()[0].t, server_ms: 70_010 })
+  peer.client.setIntent({ status: "dnd" }).catch(() => {})
+  assert.equal(peer.said()[0].made, 70_010)
+})
+
+test("half an emoji is replaced in keys, values and names, and other text stays", async () => {
+  const peer = new Peer()
+  const half = "Party 🎉".slice(0, 7)
+  peer.client.join(half, { [half]: half, whole: "🎉", text: "\\ud83c" })
+  const [{ topic, meta }] = await peer.stand()
+  assert.deepEqual([topic, meta], ["room:Party \ufffd", { "Party \ufffd": "Party \ufffd", whole: "🎉", text: "\\ud83c" }])
+})
+
+test("a refusal without an id fails the request that gets no answer, and no other", async () => {
+  const peer = new Peer()
+  await peer.stand({ heartbeat_ms: 25_000 })
+  const calls = Promise.allSettled([peer.client.setStatus("away"), peer.client.setIntent({ status: "dnd" })])
+  const [, intent] = peer.said()
+  await peer.tell({ type: "err", code: "bad_frame", message: "unreadable" })
+  await peer.pass(5_000)
+  await peer.tell({ type: "ok", id: intent.id }, { type: "ok", id: peer.said()[0].id })
+  assert.deepEqual((await calls).map(({ reason }) => reason?.code), ["bad_frame", undefined])
+})
+
 test("a non-finite number is refused, and removes no field", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby", { t: 1 })

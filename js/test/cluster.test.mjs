@@ -16,6 +16,16 @@ before(async () => {
 
 after(() => cluster.stop())
 
+test("a frame that the gateway cannot read fails its call, with or without an id in the refusal", async () => {
+  const nested = "[".repeat(20_000) + "]".repeat(20_000)
+  class Garbling extends WebSocket {
+    send = (text) => super.send(text.replace('"half"', String.raw`"\ud83c"`).replace('"deep"', nested))
+  }
+  const room = await cluster.connect("gus", cluster.urls[0], { WebSocket: Garbling }).join("garbled").ready
+  for (const name of ["half", "deep"]) await assert.rejects(room.patch({ name }), { code: "bad_frame" })
+  await room.patch({ name: "Party 🎉".slice(0, 7) })
+})
+
 test("two clients see each other join, change and leave", async () => {
   const [one, two] = cluster.urls
   const alice = cluster.connect("alice", one).join("lobby", { mood: "curious" })

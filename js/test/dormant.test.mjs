@@ -171,6 +171,25 @@ test("a dormant app that was told to wait does not dial", async () => {
   assert.equal(peer.sockets.length, 1)
 })
 
+test("a dormant app says for how long in each hello, and after five minutes dials only when it is opened", async () => {
+  const appState = new AppState("background")
+  const { peer } = await opened({ appState })
+  for (const dormantMs of [140_000, 280_000]) {
+    stillMs += 140_000
+    await peer.lose()
+    assert.equal((await peer.open()).dormant_ms, dormantMs)
+    await peer.tell({ ...WELCOME, ...TIMES })
+  }
+  stillMs += 20_000
+  await peer.lose(4508)
+  peer.client.wake()
+  await peer.pass(60_000) // As when a push makes the timers run.
+  peer.client.wake()
+  assert.equal(peer.sockets.length, 3)
+  appState.turn("active")
+  assert.deepEqual([peer.sockets.length, (await peer.open()).dormant_ms], [4, undefined])
+})
+
 test("a dormant app whose time is over returns only with its timers", async () => {
   const peer = await dormant()
   await peer.lose(4508)

@@ -127,6 +127,18 @@ test("a gateway that answers late confirms only what it has sent", async () => {
   assert.deepEqual(marks(), [undefined, 1_000])
 })
 
+test("after the session's end nothing is certain, and the handlers hear that first", async () => {
+  const { peer, tell } = await watching()
+  const room = peer.client.observe("lobby")
+  await peer.grant()
+  await tell({ type: "snap", topic: "room:lobby", state: [entry("bob")] })
+  const heard = []
+  room.onView(({ quality }) => heard.push(quality))
+  peer.client.onLink(({ state }) => heard.push(state))
+  await peer.lose(4403)
+  assert.deepEqual([await tell(), heard], [["bob online 1000", "carol offline 1000"], ["partial", "ended"]])
+})
+
 const topic = "room:lobby"
 const member = (ref) => entry(`user${ref}`, { ref })
 const ROOM_STEPS = {

@@ -177,9 +177,9 @@ test("the client works without storage, and can ignore its page", async () => {
 })
 
 /** Return a connected client, and a function that accepts and returns the statuses that it sent. */
-const active = async (options) => {
+const active = async (options, welcome) => {
   const peer = load(options)
-  await peer.stand({ heartbeat_ms: 3_600_000 })
+  await peer.stand({ heartbeat_ms: 3_600_000, ...welcome })
   const { socket } = peer
   socket.send = (text) => {
     const frame = JSON.parse(text)
@@ -199,8 +199,8 @@ const show = (isShown) => {
   fire("visibilitychange")
 }
 
-test("input is activity once a minute, and only for an app that asks", async () => {
-  for (const activity of [true, undefined]) {
+test("input is use once a minute unless the app declines, and a hidden page is away if it asks", async () => {
+  for (const [activity, statuses] of [[undefined, "online online"], [true, "online online away"], [false, ""]]) {
     const { peer, sent } = await active({ activity })
     for (let second = 0; second < 150; second += 1) {
       await peer.pass(1000)
@@ -208,9 +208,52 @@ test("input is activity once a minute, and only for an app that asks", async () 
     }
     show(false)
     await peer.pass(60_000)
-    assert.deepEqual(await sent(), activity ? ["online", "online", "away"] : [])
+    assert.equal((await sent()).join(" "), statuses)
     show(true)
   }
+})
+
+test("input is reported often enough for a gateway with a short time to away", async () => {
+  const { peer, sent } = await active({}, { away_ms: 10_000 })
+  for (let key = 0; key < 15; key += 1) {
+    await peer.pass(2_000)
+    fire("keydown")
+  }
+  assert.equal((await sent()).length, 5)
+})
+
+test("input between the hello and its welcome is reported", async () => {
+  const { peer } = await active()
+  await peer.pass(700_000)
+  await peer.lose()
+  await peer.pass(1_000)
+  assert.equal((await peer.open()).idle_ms, 701_000)
+  fire("keydown")
+  await peer.tell(WELCOME)
+  assert.deepEqual(peer.said().map(({ type, status }) => [type, status]), [["set", "online"]])
+})
+
+test("a hidden page that was dormant for too long stays out until it is shown", async () => {
+  const { peer } = await active()
+  show(false)
+  await peer.lose(4508, "dormant for too long")
+  for (let minute = 0; minute < 10; minute += 1) {
+    fire("online")
+    await peer.pass(60_000)
+  }
+  assert.equal(peer.sockets.length, 1)
+  show(true)
+  assert.equal((await peer.open()).dormant_ms, undefined)
+  assert.equal(peer.sockets.length, 2)
+})
+
+test("a hidden page returns after its laptop's sleep", async () => {
+  const { peer } = await active()
+  show(false)
+  mock.timers.setTime(Date.now() + 3_600_000)
+  await peer.lose()
+  await peer.pass(1_000)
+  assert.deepEqual([peer.sockets.length, (await peer.open()).dormant_ms], [2, undefined])
 })
 
 test("input without a connection goes into the next hello", async () => {

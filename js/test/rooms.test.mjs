@@ -66,14 +66,14 @@ test("a new connection restates an unanswered shared frame, and each cursor in a
   assert.deepEqual(frames.flatMap(({ cursor }) => cursor ?? []), ["G"])
 })
 
-test("the change from starting to complete is told, for entries and for counts", async () => {
+test("the change from starting to complete is told, but a count does not vouch for entries", async () => {
   const rooms = [peer.client.join("a"), peer.client.count("b"), peer.client.observe("c")]
   const heard = []
   for (const room of rooms) room.onView(({ quality }) => heard.push(`${room.topic} ${quality}`))
   await peer.grant()
   const counts = ["room:b", "room:c"].map((topic) => ({ type: "count", topic, users: 0, devices: 0 }))
   await peer.tell({ type: "snap", topic: "room:a", state: [] }, ...counts)
-  assert.deepEqual(heard.splice(0), ["room:a complete", "room:b complete", "room:c complete"])
+  assert.deepEqual(heard.splice(0), ["room:a complete", "room:b complete", "room:c partial"])
   await peer.tell({ type: "err", code: "forbidden", message: "no", target: "room:b", action: "watch" })
   assert.deepEqual([heard, rooms[1].view.quality], [["room:b starting"], "starting"])
 })

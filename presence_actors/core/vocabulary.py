@@ -26,6 +26,7 @@ __all__ = [
     "DOUBT_CAP",
     "MESSAGES_CAP",
     "OTHER_USER",
+    "OVERSLEPT",
     "OWN_CAP",
     "PROMPT_CAP",
     "STATUSES_CAP",
@@ -86,6 +87,8 @@ STATUSES_CAP: Final = "statuses"
 PROMPT_CAP: Final = "prompt"
 #: In `Hello.caps`: as `PROMPT_CAP`, and the session is to last while only the socket answers.
 DORMANT_CAP: Final = "dormant"
+#: The reason of the close when that time is over. Clients compare it.
+OVERSLEPT: Final = "dormant for too long"
 #: In `Welcome.caps`: the gateway takes `Listen`, `Unlisten` and `Speak`.
 MESSAGES_CAP: Final = "messages"
 #: In both: the gateway sends `OwnIntent`, and takes `Amend`.
@@ -186,6 +189,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_default
 
     `idle_ms` is the time since the device was last used, so that an idle device stays away after a
     reconnect. `intent` is its last accepted intent, or a pending `invisible`; either may be lost.
+    `dormant_ms` is how long it has been dormant, so that a reconnect does not begin that time anew.
     """
 
     token: str | None = None
@@ -198,6 +202,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_default
     caps: list[str] = []
     #: All activities of the device, so that a resume does not interrupt them.
     activities: Activities = {}
+    dormant_ms: int = 0
 
 
 class KeyRange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -499,6 +504,8 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome", kw_only=True, omit_def
     token_ms: int | None = None
     #: The longest time between two rounds of attempts, and for one attempt. None leaves it open.
     backoff_ms: int | None = None
+    #: The time after which an unused device is `away`, if one report a minute is too seldom for it.
+    away_ms: int | None = None
 
 
 class Ok(msgspec.Struct, frozen=True, tag="ok", kw_only=True, omit_defaults=True):

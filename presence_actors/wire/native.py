@@ -24,6 +24,7 @@ from presence_actors.wire.native_messages import (
     check_newer_type,
     check_size,
     message_of,
+    request_id,
     unique_fields,
 )
 from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, is_representable
@@ -90,7 +91,23 @@ def decode_client(frame: str | bytes) -> ClientMessage | None:
         ping = _plain_ping(data)
         if ping is not None:
             return ping
-    return message_of(_parse(data))
+    try:
+        fields = _parse(data)
+    except FrameRefused as refused:
+        refused.id = _id_in(data)
+        raise
+    return message_of(fields)
+
+
+def _id_in(data: bytes) -> int | str | None:
+    """Return the id of a frame that only the strict parser refuses, so that its call can fail."""
+    try:
+        parsed = json.loads(data.decode())
+        request = request_id(parsed) if isinstance(parsed, dict) else None
+        _ENCODER.encode(request)
+    except (ValueError, RecursionError):
+        return None
+    return request
 
 
 def _as_bytes(frame: str | bytes) -> bytes:

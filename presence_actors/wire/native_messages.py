@@ -73,6 +73,7 @@ __all__ = [
     "check_values",
     "closing_code",
     "message_of",
+    "request_id",
     "unique_fields",
 ]
 
@@ -175,7 +176,7 @@ def message_of(fields: dict[str, object]) -> ClientMessage | None:
         FrameRefused: The fields are invalid.
     """
     check_values(fields)
-    request = _request_id(fields)
+    request = request_id(fields)
     try:
         return _message(fields)
     except FrameRefused as refused:
@@ -197,7 +198,7 @@ def check_values(fields: dict[str, object], *, exact: bool = True) -> None:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME,
                 f"a value is nested more than {depth_max} levels deep",
-                _request_id(fields),
+                request_id(fields),
             )
         below: list[object] = []
         for container in level:
@@ -211,15 +212,16 @@ def check_values(fields: dict[str, object], *, exact: bool = True) -> None:
                     raise FrameRefused(
                         ErrorCode.BAD_FRAME,
                         "a number is NaN, infinite or has more than 64 bits",
-                        _request_id(fields),
+                        request_id(fields),
                     )
                 elif depth and exact:
-                    check_exact(value, _request_id(fields))
+                    check_exact(value, request_id(fields))
         level = below
         depth += 1
 
 
-def _request_id(fields: dict[str, object]) -> int | str | None:
+def request_id(fields: dict[str, object]) -> int | str | None:
+    """Return the id of a frame, if an answer can repeat it."""
     request = fields.get("id")
     if isinstance(request, bool) or not isinstance(request, int | str):
         return None
@@ -343,6 +345,7 @@ def _checked_hello(hello: Hello) -> Hello:
         session=session,
         device=device,
         idle_ms=idle_ms,
+        dormant_ms=_span(hello.dormant_ms, "dormant_ms"),
         intent=intent,
         activities=checked_activities(hello.activities),
     )

@@ -113,6 +113,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "say-typing": Speak(topic="room:lobby", event="typing", payload={"typing": True}),
     "ping": Ping(t=1_764_000_060_000),
     "ping-quiet": Ping(quiet=True),
+    "hello-dormant": Hello(token="dev:alice", caps=["dormant"], dormant_ms=120_000),
     "ping-dormant": Ping(dormant=True),
     "bye": Bye(),
     "bye-lingering": Bye(linger_ms=1_800),

@@ -167,6 +167,22 @@ def test_a_hello_may_repeat_the_version() -> None:
 
 
 @pytest.mark.parametrize(
+    ("fields", "request_id"),
+    [
+        (r'"id":7,"meta":{"name":"Party \ud83c"}', 7),
+        (r'"id":"a","meta":{"\ud83c":1}', "a"),
+        ('"id":7,"meta":{"b":1,"b":2}', 7),
+        ('"id":7,"meta":{"b":NaN}', 7),
+        (r'"id":"\ud83c","meta":{}', None),
+        ('"id":7,"meta":{', None),
+    ],
+)
+def test_a_refusal_names_the_request_wherever_it_can(fields: str, request_id: object) -> None:
+    refused = refusal(f'{{"type":"patch","topic":"a",{fields}}}')
+    assert (refused.code, refused.id) == (ErrorCode.BAD_FRAME, request_id)
+
+
+@pytest.mark.parametrize(
     "frame",
     [
         pytest.param("", id="nothing"),

@@ -138,6 +138,12 @@ class Credentials:
         }
         return min((permit.expires for permit in self._all_permits()), default=None)
 
+    def next_expiry(self, topics: Iterable[str], wall: WallMs) -> WallMs | None:
+        """Return when the token expires, or before that the last permit of one of these topics."""
+        lists = filter(None, map(self.permits_for, topics)) if self._permits else ()
+        ends = [self.identity.expires, *(max(one.expires for one in old) for old in lists)]
+        return min((end for end in ends if end is not None and end > wall), default=None)
+
     def _all_permits(self) -> Iterator[Permit]:
         for permits in self._lists():
             yield from permits

@@ -35,7 +35,7 @@ from presence_actors.core.gateway.sessions.session import (
 )
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, name_of, user_topic
-from presence_actors.core.limits import DUE_AT_ONCE, GUEST_LEASE_MS_MIN, RESUME_MAX
+from presence_actors.core.limits import DORMANT_MS_MAX, DUE_AT_ONCE, GUEST_LEASE_MS_MIN, RESUME_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import decode_entry
@@ -45,6 +45,7 @@ from presence_actors.core.vocabulary import (
     DOUBT_CAP,
     MESSAGES_CAP,
     OTHER_USER,
+    OVERSLEPT,
     OWN_CAP,
     PROMPT_CAP,
     STATUSES_CAP,
@@ -58,6 +59,8 @@ from presence_actors.core.vocabulary import (
 __all__ = ["Admission"]
 
 _CLOSED = "the service lacks the records that say whether this token is revoked; try again"
+#: How often a client reports that its device is in use, unless `welcome` has `away_ms`.
+_REPORT_MS = 60_000
 
 
 class Admission:
@@ -130,6 +133,9 @@ class Admission:
             gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _CLOSED)
             self._connections.close(connection.id, CloseCode.BUSY, "a shard is closed")
             return
+        if hello.dormant_ms >= DORMANT_MS_MAX:
+            self._connections.close(connection.id, CloseCode.IDLE, OVERSLEPT)
+            return
         session = self._start_or_resume(identity, hello, status)
         if session is None:
             reason = "this session has been resumed since"
@@ -145,7 +151,8 @@ class Admission:
             gateway.subscriptions.confirming.add(connection.id)
         connection.may_be_dormant = DORMANT_CAP in hello.caps
         if connection.may_be_dormant or PROMPT_CAP in hello.caps:
-            self._connections.heartbeats.begin_prompts(connection)
+            self._connections.heartbeats.begin_prompts(connection, dormant_ms=hello.dormant_ms)
+        self._connections.reminders.note(connection, identity.expires)
         if DOUBT_CAP in hello.caps:
             self._connections.doubts.note_capable(connection.id)
         self._connections.close_kicked(session.topic)
@@ -187,6 +194,7 @@ class Admission:
         if not self._permissions.may_renew(connection, identity):
             return
         self._connections.note_token(connection_id, identity)
+        self._connections.reminders.note(connection, identity.expires)
         self._permissions.renew(connection, identity)
         if is_guest:
             return
@@ -213,6 +221,7 @@ class Admission:
             caps=[MESSAGES_CAP, OWN_CAP],
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
             backoff_ms=knobs.told_backoff_ms,
+            away_ms=knobs.auto_away_ms if knobs.auto_away_ms < 2 * _REPORT_MS else None,
         )
         gateway.send(connection_id, welcome)
 

@@ -223,7 +223,8 @@ class Heartbeats:
       client may still renew its token.
     * It shows as `away` once it has had the time to answer a prompt. The socket of a page that is
       merely hidden answers a moment before the page does, and that must not show.
-    * After `DORMANT_MS_MAX`, its connection is closed like a silent one.
+    * After `DORMANT_MS_MAX`, its connection is closed like a silent one. That time belongs to the
+      session. Only the client knows it at every gateway, so each `hello` says how much has passed.
 
     How leases are stored and batched is free to change. A heartbeat must only move a deadline
     further away, because `GatewayMachine.handle` does not look for new deadlines after one. The
@@ -266,8 +267,13 @@ class Heartbeats:
         for table in (self.leases, self._prompts, self._dormant):
             table.release(connection_id)
 
-    def begin_prompts(self, connection: Connection) -> None:
+    def begin_prompts(self, connection: Connection, *, dormant_ms: int) -> None:
         """Prompt this client from now on, unless it is only throttled under a long lease."""
+        if connection.may_be_dormant and dormant_ms:
+            connection.dormant_since = self._context.after(-dormant_ms)
+            self._dormant.renew(connection.id, self._context.after(self._answer_ms - dormant_ms))
+            if dormant_ms >= self._answer_ms:
+                self._show_dormancy(connection)  # Otherwise it would be `online` for a tick.
         if connection.may_be_dormant or self._lease_ms < _THROTTLED_MS:
             self._plan_prompt(connection, self.last_frame_at(connection))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Final
 
 from crdt import Row
@@ -15,6 +16,7 @@ from presence_actors.core.gateway.clients.broadcasts import Broadcaster
 from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
 from presence_actors.core.gateway.clients.doubts import Doubts
 from presence_actors.core.gateway.clients.friend_lists import FriendLists
+from presence_actors.core.gateway.clients.reminders import Reminders
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.watchers import Watchers
 from presence_actors.core.gateway.sessions.registry import cause_of_close
@@ -26,7 +28,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE, RECONNECTS_PER_SECOND
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import CloseCode, ErrorCode, Goaway, Identity
+from presence_actors.core.vocabulary import OVERSLEPT, CloseCode, ErrorCode, Goaway, Identity
 
 __all__ = ["LAPSED", "Connections"]
 
@@ -50,6 +52,7 @@ class Connections:
         self.timer = Timer(expires=True)
         self.by_id: dict[ConnectionId, Connection] = {}
         self.heartbeats = Heartbeats(gateway, self.timer, self.by_id)
+        self.reminders = Reminders(gateway, self.timer, self.by_id, self.in_use)
         self.watchers = Watchers(gateway)
         self.slow_readers = SlowReaderPolicy()
         self.lists = FriendLists(gateway)
@@ -89,6 +92,13 @@ class Connections:
         key = connection.session
         return None if key is None else self._gateway.sessions.get(key)
 
+    def in_use(self, connection: Connection) -> Iterator[str]:
+        """Yield the topics that a client watches, listens to or has joined, without namespace."""
+        session = self.session_of(connection)
+        joined = () if session is None else session.rooms()
+        for topic in chain(connection.topics(), connection.listening, joined):
+            yield topic.partition("/")[2]
+
     def last_frame_at(self, session: Session) -> Instant:
         """Return when the client of a session last sent a frame."""
         if session.connection is None:
@@ -110,6 +120,7 @@ class Connections:
         if connection is not None and session is not None:
             session.last_frame_at = self.heartbeats.last_frame_at(connection)
         self.heartbeats.forget(connection_id)
+        self.reminders.forget(connection_id)
         self.tokens.release(connection_id)
         gateway.pending_acks.forget(connection_id)
         self.slow_readers.forget(connection_id)
@@ -192,11 +203,12 @@ class Connections:
     def close_expired(self, *, since_ms: int = 0) -> None:
         """Close up to `DUE_AT_ONCE` connections whose lease, or token, expired this long ago."""
         self.heartbeats.send_prompts()
+        self.reminders.send_due()
         now = self._gateway.after(-since_ms)
         for connection_id in self.heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")
         for connection_id in self.heartbeats.review_dormant(now):
-            self.close(connection_id, CloseCode.IDLE, "dormant for too long")
+            self.close(connection_id, CloseCode.IDLE, OVERSLEPT)
         for connection_id in self.tokens.take_expired(now, at_most=DUE_AT_ONCE):
             error = "the token has expired: connect with a new one"
             self._gateway.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, error)

@@ -134,7 +134,7 @@ class Permissions:
             code, error = ErrorCode.FORBIDDEN, "the permit's ns and sub are not this session's"
         elif self._gateway.revocations.is_revoked(permit, permit.issued):
             code, error = ErrorCode.FORBIDDEN, "the permit has been revoked; get a new one"
-        elif not credentials.add(permit, lambda: self._in_use(connection)):
+        elif not credentials.add(permit, lambda: self._connections.in_use(connection)):
             code = ErrorCode.TOO_MANY
             error = (
                 f"a permit and those in use may name {PERMITTED_TOPICS_MAX} rooms and users; "
@@ -142,6 +142,7 @@ class Permissions:
             )
         else:
             self._check_by(credentials.topic, permit.expires)
+            self._connections.reminders.note(connection, permit.expires)
             if (session := self._connections.session_of(connection)) is not None:
                 rooms = (
                     one for one in session.rooms() if permit.grants.allows(Action.JOIN, _name(one))
@@ -151,12 +152,6 @@ class Permissions:
             return
         if event.request is not None:
             self._gateway.refuse(event.connection, event.request, code, error)
-
-    def _in_use(self, connection: Connection) -> Iterable[str]:
-        """Return the topics that a client watches, listens to or has joined, without namespace."""
-        session = self._connections.session_of(connection)
-        joined = () if session is None else session.rooms()
-        return map(_name, chain(connection.topics(), connection.listening, joined))
 
     def check_soon(self, user: Topic) -> None:
         """Check all that a user has at this gateway on the next tick."""

@@ -11,6 +11,7 @@ from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.limits import DORMANT_MS_MAX
 from presence_actors.core.vocabulary import (
     DORMANT_CAP,
+    OVERSLEPT,
     PROMPT_CAP,
     CloseCode,
     Hello,
@@ -21,6 +22,7 @@ from presence_actors.core.vocabulary import (
     StatusFrame,
     Sub,
 )
+from tests.project_files import ROOT, text_of
 from tests.unit.core.gateway.gateway_stage import Stage, closed, ends, told
 
 _STEP_MS = 100
@@ -161,6 +163,53 @@ def test_a_resume_ends_dormancy() -> None:
     table.stage.says(table.stage.connects(), Hello(session=SessionId("s1"), resume=1))
     table.passes(1_000)
     assert table.statuses == ["away", "online"]
+
+
+def _returns(table: Table, resume: int, dormant_ms: int, session: str = "s1") -> None:
+    """Let her app connect anew without its timers."""
+    stage = table.stage
+    stage.loses(table.alice)
+    table.alice = stage.connects()
+    hello = Hello(
+        session=SessionId(session), resume=resume, caps=[DORMANT_CAP], dormant_ms=dormant_ms
+    )
+    table.effects += stage.says(table.alice, hello)
+
+
+@both_times
+@pytest.mark.parametrize("every_ms", [20_000, 120_000])
+def test_a_reconnect_does_not_begin_the_dormant_time_anew(knobs: Knobs, every_ms: int) -> None:
+    table = Table(knobs)
+    for resume, dormant_ms in enumerate(range(every_ms, DORMANT_MS_MAX, every_ms), 1):
+        table.passes(every_ms, answer=Ping(dormant=True))
+        _returns(table, resume, dormant_ms)
+    table.passes(DORMANT_MS_MAX - dormant_ms - 1_000)
+    assert (table.statuses, table.closes) == (["away"], [])
+    table.passes(3_000 + knobs.grace_connection_ms)
+    assert (table.statuses, table.closes) == (["away", "offline"], [CloseCode.IDLE])
+
+
+def test_a_dormant_session_from_another_gateway_is_away_and_has_only_the_rest_of_its_time() -> None:
+    table = Table(Knobs.quick())
+    table.passes(30_000, socket=False)
+    table.effects.clear()
+    _returns(table, 1, DORMANT_MS_MAX - 10_000, session="elsewhere")
+    table.passes(20_000)
+    assert (table.statuses, table.closes) == (["away", "offline"], [CloseCode.IDLE])
+
+
+def test_a_client_whose_time_is_over_is_not_let_in() -> None:
+    table = Table(Knobs.quick())
+    table.passes(30_000, socket=False)
+    table.effects.clear()
+    _returns(table, 1, DORMANT_MS_MAX)
+    table.passes(2_000)
+    assert (table.statuses, [one.reason for one in closed(table.effects)]) == ([], [OVERSLEPT])
+
+
+def test_the_javascript_client_has_the_same_limit_and_reason() -> None:
+    assert f"DORMANT_MS_MAX = {DORMANT_MS_MAX:_}\n" in text_of(ROOT / "js/lib/dormancy.js")
+    assert f'OVERSLEPT = "{OVERSLEPT}"' in text_of(ROOT / "js/lib/connection.js")
 
 
 def test_levelling_moves_a_client_that_may_be_dormant_only_at_an_ordinary_heartbeat() -> None:
