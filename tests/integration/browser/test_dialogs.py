@@ -110,6 +110,16 @@ async def test_a_dialog_costs_no_seat_and_no_socket(browser_program, tmp_path, s
 
 
 @pytest.mark.long
+async def test_a_typist_is_online_until_she_stops(browser_program, tmp_path):
+    async with seated(browser_program, tmp_path, {"knobs": Knobs(auto_away_ms=8_000)}) as table:
+        for _ in range(10):
+            await table.page.say("Input.dispatchKeyEvent", type="keyDown", key="a")
+            await asyncio.sleep(2)
+        assert table.seen == ["online"]
+        await until(lambda: table.seen == ["online", "away"])
+
+
+@pytest.mark.long
 async def test_a_page_that_declines_loses_its_seat(browser_program, tmp_path):
     async with seated(browser_program, tmp_path, {"knobs": _SHORT}, allowDormant=False) as table:
         await table.open_dialog()

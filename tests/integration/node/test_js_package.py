@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.request import urlretrieve
 
@@ -87,6 +88,13 @@ def test_random_use_of_the_hooks_makes_the_service_tell_no_lie(js_package: None)
 
 
 @pytest.mark.long
+def test_the_client_is_certain_only_of_what_a_live_link_vouches_for(js_package: None) -> None:
+    """The gate plays the file's own seeds."""
+    seeds = " ".join(map(str, fresh_seeds(500)))
+    _run("node", "--test-reporter=dot", "test/certainty.test.mjs", SEEDS=seeds)
+
+
+@pytest.mark.long
 def test_a_friend_sees_a_phone_being_renamed_and_put_away(js_package: None) -> None:
     _run("node", "--test", "test/long/phone.test.mjs")
 
@@ -94,6 +102,15 @@ def test_a_friend_sees_a_phone_being_renamed_and_put_away(js_package: None) -> N
 @pytest.mark.long
 def test_an_app_without_timers_is_away_and_keeps_its_seat(js_package: None) -> None:
     _run("node", "--test", "test/long/background.test.mjs")
+
+
+@pytest.mark.long
+def test_pocketed_phones_keep_their_seats_for_five_minutes_and_no_longer(js_package: None) -> None:
+    """Both runs only wait, so they share their six and a half minutes."""
+    with ThreadPoolExecutor() as pool:
+        command = ("node", "--test", "test/long/pocket.test.mjs")
+        for run in [pool.submit(_run, *command, CLOCK=clock) for clock in ("runs", "stops")]:
+            run.result()
 
 
 def _play(client: Path, url: str) -> str:
