@@ -340,6 +340,8 @@ class Permit {
   attempts = 0
   /** When to fetch the next, to renew it or after a failure. */
   dueAt = Infinity
+  /** The same as the last fetch has planned it. A share of what is left at a reconnect could be too short. */
+  plannedAt = Infinity
   /** When the second ends in which a permission may have been revoked. A fetch must follow. */
   againAt = Infinity
   /** @type {Promise<void> | undefined} The fetch that begins after this turn of the event loop. */
@@ -586,6 +588,8 @@ export class Permits {
     permit.attempts -= 1
     if (!last && began >= permit.againAt) permit.againAt = Infinity
     permit.dueAt = now() + this.#waitMs(permit)
+    if (!last) permit.plannedAt = permit.dueAt
+    else if (this.#covers({ permit, call: permit.wanted })) permit.dueAt = Math.min(permit.dueAt, permit.plannedAt)
     this.#advance(permit.error ? undefined : permit)
   }
 

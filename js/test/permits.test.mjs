@@ -65,6 +65,16 @@ test("a reconnect shows the last permit first, and fetches one only if that is r
   assert.deepEqual([types(peer.said()), permit.mock.callCount()], [["set", "sub"], 2])
 })
 
+test("a reconnect does not put a renewal off", async () => {
+  const { peer, permit } = await joined()
+  await peer.pass(75_000)
+  await accept(peer, await peer.returns(QUIET))
+  await accept(peer)
+  await peer.pass(12_000)
+  await settled()
+  assert.equal(permit.mock.callCount(), 2)
+})
+
 test("a function that hangs delays only its own room, and the refusal names it", async () => {
   const peer = new Peer()
   await peer.stand(QUIET)
