@@ -199,8 +199,11 @@ class PresenceState:
         return users
 
     def view(self, topic: str) -> ViewFrame:
-        """Return the view of a room. The default is complete."""
+        """Return the view of a room. That of a watched one is complete by default."""
         view, room = self._views.get(topic) or _complete(topic), self._rooms.get(topic)
+        if room is None or (room.count is not None and not room.counts):
+            # Nothing keeps its entries current: it was left or refused, or its reader is slow.
+            view = msgspec.structs.replace(view, quality=Quality.PARTIAL)
         if room is not None and (lapse := room.lapse or self._lapse):
             view = msgspec.structs.replace(
                 view, quality=Quality.PARTIAL, silent=[lapse.gateway], as_of=lapse.since

@@ -466,6 +466,12 @@ async def test_an_end_that_nothing_reads_is_logged_unless_it_is_a_kick(
     assert caplog.messages == logged
 
 
+async def test_a_room_that_was_left_is_not_complete(cluster: Cluster) -> None:
+    async with cluster(1) as gateways, client_of(gateways) as alice:
+        await (room := await alice.join("lobby")).leave()
+        assert room.view.quality == "partial"
+
+
 @pytest.mark.parametrize("end", ["kick", "close", "abandon"])
 async def test_nothing_is_certain_after_the_end(cluster: Cluster, end: str) -> None:
     async with cluster(1) as gateways, client_of(gateways) as alice:
