@@ -47,9 +47,10 @@ class Machine(OneProcessZone):
             config=config,
             link_secret=Secret(b"the secret of a zone in one test"),
             metrics_token=token and Secret(token),
+            awaits_clients=False,
         )
         self.errors: list[BaseException] = []
-        super().__init__(settings, on_broken=self.errors.append, awaits_clients=False)
+        super().__init__(settings, on_broken=self.errors.append)
         self.port, self.url = first, f"http://127.0.0.1:{first}"
         self.metrics = f"http://127.0.0.1:{first + 4}"
 
