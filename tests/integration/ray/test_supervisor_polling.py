@@ -84,7 +84,7 @@ def node(monkeypatch):
     monkeypatch.setattr(supervisor, "_CHECK_SECONDS", 0.01)
     monkeypatch.setattr(supervisor.actor_factory, "find_actor", lambda *_: node.handle())
     monkeypatch.setattr(supervisor.actor_factory, "store", lambda *_: None)
-    monkeypatch.setattr(supervisor.actor_factory, "machines", lambda _config: {})
+    monkeypatch.setattr(supervisor.actor_factory, "machines", lambda *_: {})
     return node
 
 
