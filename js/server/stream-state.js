@@ -93,6 +93,8 @@ class RoomState {
   #arriving = []
   /** Whether this stream has confirmed the entries. Until then an ordinary diff has no base. */
   #isSynced = false
+  /** Whether counts have taken the place of changes, so that the entries go out of date. */
+  #isCounted = false
   /** The view that this stream has sent. It sends one before an incomplete snapshot. */
   #view = COMPLETE
   /** @type {View | undefined} Overrides it from the loss of a gateway until the next has sent the room. */
@@ -128,6 +130,7 @@ class RoomState {
    */
   *takeCount({ users, devices }) {
     this.#isSynced = false
+    this.#isCounted = true
     this.#stale = undefined
     yield { type: "count", topic: this.#topic, users, devices }
     yield* this.publishView()
@@ -160,7 +163,9 @@ class RoomState {
 
   /** @returns {Generator<Change>} */
   *publishView() {
-    const [before, view] = [this.#shown, this.#stale ?? this.#view]
+    /** @type {View} */
+    const view = this.#stale ?? (this.#isCounted ? { ...this.#view, quality: "partial" } : this.#view)
+    const before = this.#shown
     this.#shown = view
     if (!isSame(visibleView(before), visibleView(view))) yield { type: "view", topic: this.#topic, ...view }
   }
@@ -168,6 +173,7 @@ class RoomState {
   /** @returns {Generator<Change>} */
   *#noteSynced() {
     this.#isSynced = true
+    this.#isCounted = false
     this.#stale = undefined
     yield { type: "snapshot", topic: this.#topic }
     yield* this.publishView()

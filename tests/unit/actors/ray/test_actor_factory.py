@@ -45,9 +45,10 @@ def test_only_the_orderly_end_of_the_gateways_own_node_counts(nodes) -> None:
 
 
 def test_a_machine_that_ray_only_remembers_does_not_count(monkeypatch) -> None:
-    def run_on(node, _function):
+    def run_on(node, function):
         if node == "2":
             raise ray.exceptions.TaskUnschedulableError("the node is dead")
+        return function()
 
     monkeypatch.setattr(actor_factory, "run_on", run_on)
     assert actor_factory.answering_machines("") == ["4"]
