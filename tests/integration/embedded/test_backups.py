@@ -65,6 +65,22 @@ def test_after_a_crash_the_start_says_how_old_the_backup_is(start, home, tmp_pat
     assert sorted(home.iterdir()) == before, "an empty service has touched the backups"
 
 
+def test_a_forgotten_user_is_gone_from_all_backups_after_seven_days(start, home, monkeypatch):
+    def naming(user: str) -> int:
+        return sum(user.encode() in one.read_bytes() for one in home.iterdir())
+
+    with start() as server:
+        hide(server, "annabel")
+    with start() as server:
+        server.backend.forget("annabel")
+    assert naming("annabel")
+    later = keeper._now() + 7 * 24 * 3_600_000
+    monkeypatch.setattr(keeper, "_now", lambda: later)
+    with start():
+        pass
+    assert not naming("annabel")
+
+
 def test_a_home_that_is_not_there_is_not_taken_for_empty(start, home) -> None:
     home.rmdir()
     with pytest.raises(UsageError, match=r"backups are out of reach: .*home does not exist"):
