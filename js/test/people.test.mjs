@@ -32,7 +32,7 @@ const answer = async (peer, reply = { type: "ok" }) => {
 }
 
 const activity = (name, data) => ({ type: "activity", name, data })
-const permitOf = (role) => `h.${btoa(JSON.stringify({ role, exp: 600 }))}.s`
+const permitOf = (role) => `h.${btoa(JSON.stringify({ role, exp: 86_400 }))}.s`
 
 test("beyond the rate limit only the latest value is sent, and clearing does not wait", async () => {
   const peer = await standing()
