@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
@@ -130,15 +129,11 @@ class Errands:
         calls = (self._ask(seat_of(one.name), "answer_lease", one.node, None) for one in workers)
         answers = [*filter(None, await asyncio.gather(*calls))]
         if actor in supervision.silent and unheard(actor, supervision, answers):
-            _log.warning("ActorStalled name=%s", actor)
-            # Ray would only ask it to exit, and it would keep its ports and its file.
-            seats = (one for one in supervision.describe() if one.actor == actor)
-            for process in {one.process_id for one in seats if one.ray_node == ray_node}:
-                await in_thread(probe, ray_node, os.kill, process, signal.SIGKILL)
+            await self._end(actor)
 
     async def _end(self, actor: str) -> None:
         _log.warning("ActorStalled name=%s", actor)
-        await in_thread(actor_factory.end_actor, actor, self._settings.config.zone)
+        await in_thread(actor_factory.end_stalled_actor, actor, self._settings)
 
     async def _collect(self, address: str, ray_node: str, heir: Description) -> None:
         route = address, heir.host

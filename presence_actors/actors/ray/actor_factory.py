@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -282,6 +283,24 @@ def end_actor(name: str, zone: str) -> None:
     """Kill the actor with exactly this name for good, if it exists."""
     with contextlib.suppress(ValueError):
         ray.kill(ray.get_actor(name, namespace=namespace_of(zone)), no_restart=True)
+
+
+def end_stalled_actor(name: str, settings: Settings) -> None:
+    """Kill an actor and its process, which Ray only asks to exit. It would keep its ports."""
+    with contextlib.suppress(ValueError):
+        handle: Any = ray.get_actor(name, namespace=namespace_of(settings.config.zone))
+        # Ray has no public API for this, and a later one may lack it.
+        with contextlib.suppress(AttributeError, KeyError, RayError):
+            found = ray._private.state.state.actor_table(handle._actor_id.hex())  # noqa: SLF001
+            if found["State"] == "ALIVE":
+                run_on(
+                    found["Address"]["NodeID"],
+                    lambda process: os.kill(process, signal.SIGKILL),
+                    found["Pid"],
+                    settings=settings,
+                    timeout_s=_RAY_SECONDS,
+                )
+        ray.kill(handle, no_restart=True)
 
 
 def actor_names(zone: str) -> list[str]:

@@ -1,8 +1,12 @@
 """Killed actors restart at the same seat, and all other actors learn the new incarnation."""
 
 import asyncio
+import contextlib
+import os
+import signal
 import urllib.request
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -12,6 +16,7 @@ from presence_actors import connect
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Directory
 from presence_actors.actors.ray import actor_factory
+from presence_actors.actors.settings import Secret, Settings
 from presence_actors.backend import backend_of
 from presence_actors.core.explanation import Explanation
 from presence_actors.core.ids import NodeId, NodeName, is_newer
@@ -92,6 +97,25 @@ def test_a_worker_killed_without_restart_is_recreated(cluster: Cluster) -> None:
         what="a new incarnation of a/w1",
     )
     wait_until_healthy(cluster)
+
+
+def test_the_process_of_a_stalled_actor_ends_with_it(cluster: Cluster) -> None:
+    before = next(
+        one.description for one in cluster.inspect().values() if one.description.name == "a/w1"
+    )
+    settings = Settings(config=cluster.config, link_secret=Secret(b""))
+    os.kill(before.process_id, signal.SIGSTOP)
+    try:
+        actor_factory.end_stalled_actor(before.actor, settings)
+        until(
+            lambda: newer_incarnation(cluster, "a/w1", before.node),
+            within_s=COMES_BACK_S,
+            what="a new incarnation",
+        )
+        assert not Path(f"/proc/{before.process_id}/fd/0").exists()
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(before.process_id, signal.SIGCONT)
 
 
 @pytest.mark.parametrize("hard", [*long_cases(False), True], ids=["through Ray", "by signal 9"])
