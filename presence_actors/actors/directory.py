@@ -16,7 +16,7 @@ import msgspec
 from presence_actors.actors.portable import Portable
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, started_wall, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Roster, Worker, ZoneReport
 from presence_actors.core.shared.doubt_lease import Testimony
@@ -309,6 +309,9 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
     # A worker without shards is about to stop, and its file will go.
     placed = workers_of(directory.layout) if directory.layout else ()
     witnesses = (one for one in directory.workers if one.name in placed)
+    machines = {one.node: one.witness_at for one in witnesses if one.witness_at}
+    serving = {*(directory.roster or Roster()).running.values()} - {*machines.values()}
+    replaced = directory.replaced(directory.files)
     return ClusterChanged(
         [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
         {entry.name: entry.url for entry in directory.gateways},
@@ -317,7 +320,9 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
         reports=list(directory.zones),
         layout=directory.layout,
         roster=directory.roster,
-        witnesses={one.node: one.witness_at for one in witnesses if one.witness_at},
+        witnesses=machines,
+        # An incarnation without a start is known to no file.
+        apart={node: at for node, at in replaced.items() if at in serving and started_wall(node)},
         is_sealed=directory.backups.is_sealed,
     )
 

@@ -95,6 +95,8 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     rosters: dict[ZoneId, Roster | None] = {}
     #: {newest incarnation of a worker that keeps a roll: the machine on which it runs}.
     witnesses: dict[NodeId, str] = {}
+    #: The same for replaced workers on other machines, beside gateways that may still serve.
+    apart: dict[NodeId, str] = {}
     #: Whether a backup may still be marked as complete, so that no write may be confirmed.
     is_sealed: bool = False
 

@@ -399,6 +399,8 @@ class Custody(msgspec.Struct, frozen=True):
     witnesses: tuple[tuple[Keeper, ...], ...]
     #: Until it has saved a roll, as on a full disk: the keeper by which its file is known.
     follows: Keeper | None = None
+    #: The keepers of each machine whose nodes were replaced, and may still confirm behind a cut.
+    apart: tuple[tuple[Keeper, ...], ...] = ()
 
 
 class RollCall(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

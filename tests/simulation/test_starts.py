@@ -39,7 +39,7 @@ def confirms(world: Restartable, gateway: str, user: str) -> bool:
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_start_shows_a_hidden_user(seed: int) -> None:
-    verdict = run_seed(seed, Options(STARTS))
+    verdict = run_seed(seed, Options(STARTS, nodes=True))  # As in the line that replays it.
     assert (verdict.violation, verdict.looked["start"]) == (None, 3)
 
 
@@ -60,6 +60,29 @@ def test_a_replica_confirms_alone_only_with_half_of_the_machines(nodes, lost, is
         world.power_off(machine)
     world.run(4_000)
     assert {confirms(world, "a/g0", f"user{number}") for number in range(3)} == {is_confirmed}
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_start_needs_a_replaced_machine_that_may_have_gone_on_confirming(is_removed) -> None:
+    def is_open() -> bool:
+        workers = (one.worker for one in world.running if not is_gateway(one.name))
+        return any(one and one.is_ready for one in (worker.replica(0) for worker in workers))
+
+    world = started(2)
+    here, apart = world.sites
+    world.impair("cut b for 200s")
+    world.run(70_000)
+    assert confirms(world, "a/g0", "here")
+    if is_removed:
+        world.remove_machine(apart)
+        world.run(10_000)
+    for machine in world.sites:
+        world.power_off(machine)
+    world.run(150_000)
+    world.start_on([here], shards=world.config.shards)
+    assert world.run_until(is_open, 30_000) == is_removed
+    world.join(apart)
+    assert world.run_until(is_open, 60_000)
 
 
 @pytest.mark.parametrize("opener", ["machines", "operator"])

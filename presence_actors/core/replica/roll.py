@@ -5,12 +5,14 @@ sets of keepers that have the writes which it has confirmed: usually itself and 
 The *roll* is the newest custody of each keeper. Every file has a copy. So do the state folder,
 Ray's head and the backups, which outlast the files but cannot speak for the last moments.
 
-A shard opens from files only if both of these hold (`Roll.lacking`):
+A shard opens from files only if all of these hold (`Roll.lacking`):
 
 * For each set in each claim, a file is there that descends from one of its keepers, and is no older
   than the roll knows it to be.
 * Such files come from more than half of the machines. A keeper confirms nothing under a new set
   before half of them have saved it (`witnesses`), so no claim can have been overlooked.
+* A file comes from each machine that was given up while it may have gone on serving, as one of two
+  does behind a cut. It has its own count of the machines, and so its own half.
 
 A claim ends once a replica has served without its keeper for a while. Whatever only that keeper had
 was missing before the stop too, and is merged if its file returns.
@@ -69,7 +71,8 @@ class Roll:
         standing = {one.keeper: one for one, _, _ in self._standing()}
         named = {*standing, *running}
         for one in standing.values():
-            named.update(*one.witnesses, *(s for c in one.claims.values() for s in c.copies))
+            copies = (keepers for claim in one.claims.values() for keepers in claim.copies)
+            named.update(*one.witnesses, *one.apart, *copies)
         self._custodies = {key: one for key, one in sorted(self._custodies.items()) if key in named}
         return named
 
@@ -78,7 +81,8 @@ class Roll:
         claims = [
             (one.keeper, shard, c.copies, c.outlives > 0) for one, shard, c in self._standing()
         ]
-        return [claims, [(one.keeper, one.synced, one.witnesses, one.follows) for one in self]]
+        files = [(one.keeper, one.synced, one.witnesses, one.apart, one.follows) for one in self]
+        return [claims, files]
 
     def lacking(self, shards: int, found: Sequence[FoundFile]) -> set[ShardId]:
         """Return the shards that may have a confirmed record which is in none of these files.
@@ -98,6 +102,7 @@ class Roll:
         present = {*whole, *(one.keeper for one in self if one.follows in whole)}
         is_witnessed = {
             one.keeper: 2 * sum(map(present.isdisjoint, one.witnesses)) < len(one.witnesses)
+            and not any(map(present.isdisjoint, one.apart))
             for one in self
         }
         #: Whether all claims are met, by shard; and the newest one of other shards that is not.

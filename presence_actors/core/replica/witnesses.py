@@ -70,6 +70,7 @@ class Witnesses:
         #: {worker that keeps a roll: its machine}, and the keepers of each machine.
         self._machines: dict[NodeName, str] = {self._name: ""}
         self._witnesses: tuple[_Copies, ...] = ((self._keeper,),)
+        self._apart: tuple[_Copies, ...] = ()
         #: While set, a backup counts as complete, so no client's write may be confirmed.
         self.is_sealed = False
         #: {keeper whose records our file has: its `Custody.synced` there}, the newest last.
@@ -109,11 +110,10 @@ class Witnesses:
         machines = {name_of(node): at for node, at in event.witnesses.items()}
         keepers = {name_of(node): keeper_of(node) for node in event.witnesses}
         self._machines = machines | {self._name: machines.get(self._name, "")}
-        grouped: dict[str, list[Keeper]] = {}
-        for name, keeper in sorted((keepers | {self._name: self._keeper}).items()):
-            grouped.setdefault(self._machines[name], []).append(keeper)
-        before, self._witnesses = self._witnesses, tuple(map(tuple, grouped.values()))
-        if before != self._witnesses:
+        keepers[self._name], before, apart = self._keeper, self._witnesses, self._apart
+        self._witnesses = _by_machine({one: self._machines[name] for name, one in keepers.items()})
+        self._apart = _by_machine({keeper_of(node): at for node, at in event.apart.items()})
+        if (before, apart) != (self._witnesses, self._apart):
             self._renew_at, self.wants_save = now.instant, self.roll.has_claims
         self._count_votes()
         return before != self._witnesses
@@ -290,7 +290,14 @@ class Witnesses:
         if synced is not None:  # It is for the file itself.
             count, follows = synced, None
         return Custody(
-            self._keeper, self._at, count, self._shards, claims, self._witnesses, follows
+            self._keeper,
+            self._at,
+            count,
+            self._shards,
+            claims,
+            self._witnesses,
+            follows,
+            self._apart,
         )
 
     def _note_served(self, custody: Custody) -> None:
@@ -306,6 +313,13 @@ class Witnesses:
         for name, machine in self._machines.items():
             best[machine] = max(values.get(name, 0), best.get(machine, 0))
         return sorted(best.values())[len(best) // 2]
+
+
+def _by_machine(machines: Mapping[Keeper, str]) -> tuple[_Copies, ...]:
+    grouped: dict[str, list[Keeper]] = {}
+    for keeper, machine in sorted(machines.items()):
+        grouped.setdefault(machine, []).append(keeper)
+    return tuple(map(tuple, grouped.values()))
 
 
 def _pairs(keepers: Collection[Keeper]) -> Iterable[_Copies]:

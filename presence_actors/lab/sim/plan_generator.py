@@ -413,7 +413,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> RunPlan:
     if options.scenario == PROMISE:
         return _with_pulse(_promise(seed, options), options)
     if options.scenario == STARTS:
-        if options != Options(STARTS):
+        if options != Options(STARTS, nodes=options.nodes or None):
             raise UsageError(f"scenario {STARTS!r} draws its own cluster, faults and length")
         return draw_starts(seed)
     random = Random(seed)
