@@ -49,3 +49,4 @@ def test_it_starts_changes_nothing_rolls_and_restores(operator, tmp_path) -> Non
     run("restore", str(home))
     run("open-shards")
     assert "intents: 1" in run("backup", str(tmp_path / "file"))
+    run("down")
