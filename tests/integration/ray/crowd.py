@@ -10,7 +10,15 @@ from http import HTTPStatus
 import aiohttp
 
 from presence_actors import connect
-from presence_actors.client.events import Connected, Event, Interrupted, Snapshot, Update
+from presence_actors.client.events import (
+    Connected,
+    Event,
+    Interrupted,
+    Snapshot,
+    Status,
+    Update,
+    View,
+)
 from presence_actors.signing.tokens import mint
 from tests.integration.ray.ray_stage import RayPerson
 
@@ -46,13 +54,16 @@ class Crowd:
             thread.join()
             self._loop.close()
 
-    def check(self) -> int:
+    def check(self, *, after_crash: bool = False) -> int:
         """Assert that all have the true state, and got no false event since the previous check.
+
+        Args:
+            after_crash: Whether a gateway has crashed, so that marks may have come and gone.
 
         Returns:
             How often the client that moved most has moved.
         """
-        return self._run(self._check())
+        return self._run(self._check(after_crash=after_crash))
 
     def gateways_known(self) -> set[str]:
         """Return the gateways that any client would try."""
@@ -101,14 +112,16 @@ class Crowd:
                         await asyncio.sleep(1)
                 await asyncio.sleep(0.1)
 
-    async def _check(self) -> int:
+    async def _check(self, *, after_crash: bool) -> int:
         async with self._turn:
             await self._until(lambda: all(map(self._is_true, self._people)))
+            await self._until(lambda: not after_crash or all(map(_is_certain, self._people)))
         assert not [task for task in self._tasks if task.done()]
         heard = [person.heard[:] for person in self._people]
         for person in self._people:
             person.heard.clear()
         false = [event for events in heard for event in events if not _is_expected(event)]
+        false = [event for event in false if not (after_crash and _is_mark(event))]
         assert not false, false
         return max(sum(isinstance(event, Connected) for event in events) for events in heard)
 
@@ -132,6 +145,18 @@ async def _is_accepted(http: aiohttp.ClientSession, url: str) -> bool:
         f"http{url.removeprefix('ws')}/v1/heartbeat", json={"session": "door"}
     ) as answer:
         return answer.status == HTTPStatus.OK
+
+
+def _is_mark(event: Event) -> bool:
+    return isinstance(event, View) or (isinstance(event, Status) and event.status == event.previous)
+
+
+def _is_certain(person: RayPerson) -> bool:
+    last = {
+        event.user if isinstance(event, Status) else event.topic: event.as_of
+        for event in filter(_is_mark, person.heard)
+    }
+    return not any(last.values())
 
 
 def _is_expected(event: Event) -> bool:

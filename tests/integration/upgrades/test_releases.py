@@ -227,7 +227,7 @@ def test_an_upgrade_that_fails_with_open_files_returns_to_0_5(old, new, home, ca
     with Crowd(urls, KEY).running() as crowd:
         assert "so 0.5.0" in refusal(broken, home, UPGRADE, capfd)
         assert (old.actors(), broken.actors()) == (ACTORS, [])
-        assert crowd.check() <= 1
+        assert crowd.check(after_crash=True) <= 1
         assert_intents_apply(urls)
         new.run(home, UPGRADE)
         assert (old.actors(), new.actors()) == ([], ACTORS)
