@@ -29,12 +29,14 @@ HERE = Path(__file__).parent
 TOKEN_KEY, WEBHOOK_KEY = "t" * 32, "w" * 32
 #: Those who stay, and how long a reload takes each of them.
 RELOAD_S = {"alice": 1, "bob": 4, "carol": 10}
-#: Runs before the page. Notes the socket in use and all messages, and can hold the token back.
+#: Runs before the page. Notes the socket in use and all messages, and can hold back the token
+#: or keep the page from connecting again.
 PROBE = """
 const { WebSocket: Socket, fetch: plainFetch } = window
 window.WebSocket = class extends Socket {
   constructor(...given) {
     super(...given)
+    if (window.staysOut) this.close()
     this.addEventListener("message", () => (window.socket = this))
   }
 }
@@ -357,11 +359,11 @@ async def a_killed_gateway(office):
     """The app is down too. Grace's tab closes with her gateway, and Henry leaves at the other."""
     assert await office.nodes_of("alice", "carol", "grace", "henry") == [1, 1, 1, 0]
     office.kill_app()
-    await office.agents["grace"].page.look("WebSocket = class {}")  # She must not resume first.
+    await office.agents["grace"].page.look("window.staysOut = true")  # She must not resume first.
     await asyncio.to_thread(office.cluster.kill_gateway, 1, hard=True)
     await office.leave("grace", Agent.close_tab)
     # Without the app he cannot end his shift, so only his client signs off.
-    bye = """socket.send('{"type": "bye"}'); WebSocket = class {}"""
+    bye = """socket.send('{"type": "bye"}'); window.staysOut = true"""
     await office.leave("henry", lambda henry: henry.page.look(bye))
     for name in ("alice", "carol"):
         await office.agents[name].page.until("she is back", "socket.readyState === 1", within_s=60)
