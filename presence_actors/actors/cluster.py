@@ -851,7 +851,11 @@ class Cluster:
         Raises:
             UsageError: The zone has no machine with this address, or Ray still has it.
         """
-        return self._tell_actors("remove_machine", machine)
+        try:
+            return self._tell_actors("remove_machine", machine)
+        except Unavailable as error:
+            advice = "it may have run on a lost machine, so repeat this once Ray has restarted it"
+            raise Unavailable(what=f"{error}; {advice}", where="") from error
 
     def open_shards(self) -> list[int]:
         """Let the shards that lack their records serve without them, and return those."""
