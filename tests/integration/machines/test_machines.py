@@ -73,7 +73,6 @@ def assert_no_false_event(users: dict[str, User], *, lost: str) -> None:
 def wait_for_trouble(zone: Zone, words: str) -> None:
     def is_reported() -> bool:
         status = zone.on_head("presence status", check=False)
-        print(status.stdout, status.stderr)  # Shown if the test fails.
         return status.returncode == 1 and words in status.stdout + status.stderr
 
     until(is_reported, within_s=20, what=f"the status says: {words}")
