@@ -8,7 +8,7 @@ import pytest
 from presence_actors.storage.backup_home import BackupHome
 from tests.integration.free_ports import first_of_free_ports
 
-pytestmark = [pytest.mark.ray, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.ray, pytest.mark.long, pytest.mark.timeout(300)]
 
 
 def test_it_starts_changes_nothing_rolls_and_restores(operator, tmp_path) -> None:
