@@ -16,7 +16,7 @@ class SlowNetwork:
     """Carries requests and WebSockets alike, and only to loopback."""
 
     def __init__(self) -> None:
-        #: What is lost of the requests that begin with a key, such as `POST /login`. The page gets
+        #: {start of a request, such as `POST /login`: the part that gets lost}. The page gets
         #: a 502 for both, but the backend has acted if only the answer is lost.
         self.loses: dict[str, Literal["request", "answer"]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
