@@ -105,6 +105,7 @@ class HostedWorker(HostedSeat):
             timer=ticker.timer_for("worker", machine.is_awaited),
             name=process.node,
         )
+        ticker.note_worker(machine.serves_others)
         keys = [key.value for key in settings.webhook_keys]
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)

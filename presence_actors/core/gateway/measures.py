@@ -25,3 +25,5 @@ class GatewayMeasures(msgspec.Struct, frozen=True, kw_only=True):
     uncertain_share: float
     #: From a change's stamp to its frame for subscribers, by the zone of the change.
     delays: dict[ZoneId, Histogram]
+    #: The users that the gateway follows although nobody watches them.
+    kept_users: int = 0

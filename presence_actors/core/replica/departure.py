@@ -24,7 +24,12 @@ from presence_actors.core.instants import Now
 from presence_actors.core.replica.gateways.attachments import AttachedGateways
 from presence_actors.core.replica.peers.gossip import Gossip
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.shared.placement import layout_of, members_of, retiring_from
+from presence_actors.core.shared.placement import (
+    layout_of,
+    members_of,
+    retiring_from,
+    serving_replicas,
+)
 
 __all__ = ["Departure", "Membership", "membership_of"]
 
@@ -41,9 +46,13 @@ class Membership(NamedTuple):
     #: Those of our zone that pass their work on, and those that take it.
     retiring: tuple[NodeName, ...]
     staying: tuple[NodeName, ...]
+    #: The serving replica of each zone that has one.
+    serving: tuple[NodeName, ...] = ()
 
 
-def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Membership:
+def membership_of(
+    shard: ShardId, event: ClusterChanged, *, replicas: int, shards: int
+) -> Membership:
     """Return a shard's membership. `replicas` applies to zones without a layout."""
     ours = event.layout or layout_of(event.workers, replicas=replicas)
     others = [
@@ -54,6 +63,7 @@ def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Me
     started = {worker.name for workers in zones for worker in workers if worker.has_started}
     members = [name for layout in (ours, *others) for name in members_of(shard, layout)]
     retiring = retiring_from(shard, ours)
+    serving = (serving_replicas(layout, shards=shards)[shard] for layout in (ours, *others))
     return Membership(
         members=tuple(members),
         started=tuple(name for name in members if name in started),
@@ -65,6 +75,7 @@ def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Me
         ),
         retiring=tuple(retiring),
         staying=tuple(name for name in members_of(shard, ours) if name not in retiring),
+        serving=tuple(filter(None, serving)),
     )
 
 

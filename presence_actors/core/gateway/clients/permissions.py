@@ -369,6 +369,7 @@ class ForgottenUsers:
             or self._markers.forgotten_at(view.topic, view.user) is None
         ):
             return
+        self._gateway.subscriptions.stop_keeping(view)
         ended = self._gateway.registry.end_forgotten(view.topic)
         for connection in self._connections.watchers.of_user(view.topic):
             self._connections.close_if_revoked(connection)

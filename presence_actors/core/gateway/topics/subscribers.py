@@ -358,6 +358,13 @@ class ResumedSubscribers:
         return settled
 
     @property
+    def is_idle(self) -> bool:
+        """Whether a diff needs no attention here."""
+        return not (
+            self._ahead or self.unconfirmed or self._latest or self._settled or self._unknown_leaves
+        )
+
+    @property
     def is_ahead(self) -> bool:
         """Whether any subscriber may have rows that this gateway lacks."""
         return bool(self._ahead)

@@ -71,7 +71,7 @@ class UserRows:
         return fold_user(
             UserId(user),
             filterfalse(self._markers.ends, self._store.presence.topic_rows(topic)),
-            filterfalse(self._markers.erases, self._store.durable.topic_rows(topic)),
+            [*filterfalse(self._markers.erases, self._store.durable.topic_rows(topic))],
             doubt=doubt,
             is_synced=True,
             wall=wall,

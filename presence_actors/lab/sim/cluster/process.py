@@ -96,6 +96,11 @@ class Ticker:
     #: How long the monotonic clock of its machines has stood still. The schedule has the true time.
     lost_ms: int = 0
 
+    def __post_init__(self) -> None:
+        self.schedule.serves_others = lambda: any(
+            seat.worker.serves_others() for seat in self.seats if is_worker(seat.name)
+        )
+
     def own(self, now: Now) -> Now:
         """Return a time as the machines of this process read it."""
         return Now(Instant(now.instant - self.lost_ms), now.wall) if self.lost_ms else now

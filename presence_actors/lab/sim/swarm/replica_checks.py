@@ -345,7 +345,10 @@ def i14_tombstones_are_dropped(scene: Scene) -> Iterator[str]:
 
 
 def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
-    """Check that, after all grace periods, gateways keep only sessions and topics in use."""
+    """Check that, after all grace periods, gateways keep only sessions and topics in use.
+
+    Beside those, they may keep as many users as they need.
+    """
     topics = 0
     for name in filter(is_gateway, scene.core):
         machine = scene.world.processes[name].machine
@@ -359,7 +362,8 @@ def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
             )
         topics += view.topics
         wanted = _wanted_at(scene, name)
-        if view.topics > len(wanted) and scene.plan.app is None:
+        kept = min(machine.measure().kept_users, sum(one.startswith("user:") for one in wanted))
+        if view.topics - kept > len(wanted) and scene.plan.app is None:
             yield f"{name}: keeps {view.topics} topics, but needs only: {sorted(wanted)}"
     published = sum(replica.inspect().topics_watched for _, replica in scene.replicas(core=True))
     if published > topics and not scene.plan.dead and not scene.plan.lost:

@@ -170,8 +170,7 @@ def test_the_rest_of_a_list_does_not_wait_for_a_user_that_was_removed():
     stage.says(carol, Sub(users=["carol", "bob"]))
     effects = stage.says(carol, Unsub(users=["bob"])) + stage.ticks()
     assert shown(effects, carol) == [("carol", "online")]
-    stage.passes(KNOBS.interest_linger_ms)
-    assert (BOB in stage.replica.topics, stage.machine.inspect().subscriptions) == (False, 1)
+    assert (stage.machine.measure().kept_users, stage.machine.inspect().subscriptions) == (1, 1)
 
 
 @pytest.mark.parametrize("is_old_at_replica", [True, False])

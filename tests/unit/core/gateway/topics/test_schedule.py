@@ -44,9 +44,9 @@ def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
     schedule.when(1).add(schedule.office, soon=True)
     schedule.when(3).add(schedule.lobby, soon=True)
     schedule.when(4).add(schedule.office, soon=True)
-    assert (schedule.timer.at, OFFICE in schedule) == (1, True)
+    assert (schedule.timer.at, OFFICE in schedule.due) == (1, True)
     assert ([*schedule.when(4).take()], schedule.timer.at) == ([OFFICE, LOBBY], NEVER)
-    assert OFFICE not in schedule
+    assert OFFICE not in schedule.due
 
 
 def test_a_delayed_topic_does_not_delay_another_one() -> None:

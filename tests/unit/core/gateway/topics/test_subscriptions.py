@@ -220,8 +220,8 @@ def test_unsub_and_bye_stop_the_frames() -> None:
     assert stage.machine.inspect().subscriptions == 0
     stage.says(alice, Bye())
     stage.passes(KNOBS.interest_linger_ms + KNOBS.flush_ms)
-    assert stage.machine.inspect().topics == 1
-    assert list(stage.replica.topics) == ["default/user:bob"]
+    assert (stage.machine.inspect().topics, stage.machine.measure().kept_users) == (2, 1)
+    assert sorted(stage.replica.topics) == ["default/user:alice", "default/user:bob"]
 
 
 def test_a_topic_that_is_wanted_again_in_time_is_still_warm() -> None:
@@ -559,14 +559,15 @@ def test_a_user_who_is_watched_again_during_a_change_of_replica_is_not_offline()
     """The new replica answers late, and only with the rows that the gateway lacked."""
     stage, bob = Stage(), "default/user:bob"
     stage.replica.stamped(user_row())
-    carol = watcher(stage, Sub(users=["bob"]))
-    stage.says(carol, Unsub(users=["bob"]))
+    carol = watcher(stage, Sub(users=["bob", "dan"]))  # Only the later one can be kept.
+    stage.says(carol, Unsub(users=["bob", "dan"]))
     stage.other.loads = stage.replica.is_there = False
     stage.passes(KNOBS.interest_linger_ms + 1_000)
     effects = stage.says(carol, Sub(users=["bob"]))
     effects += stage.hears(stage.replica.says(loaded=[bob])) + stage.ticks()
     shown = [frame.status for frame in told(effects, carol) if isinstance(frame, StatusFrame)]
     assert shown == [UserStatus.ONLINE]
-    stage.says(carol, Unsub(users=["bob"]))
+    stage.says(carol, Sub(users=["dan"]))
+    stage.says(carol, Unsub(users=["bob", "dan"]))
     stage.passes(KNOBS.interest_linger_ms + 1_000)
     assert bob not in stage.replica.topics

@@ -375,19 +375,19 @@ def test_only_a_synced_replica_ends_a_doubt() -> None:
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
     upstream = standing().upstream
     row = entry("alice")
-    assert doubt_of(row, upstream.health, G1) == upstream.health.last_contact_wall, "not synced yet"
+    assert doubt_of(upstream.health, G1, row) == upstream.health.last_contact_wall, "not synced yet"
     upstream.note_reach(ALL_REACHABLE)
-    assert doubt_of(row, upstream.health, G1) is None
+    assert doubt_of(upstream.health, G1, row) is None
     upstream.note_reach(
         Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={})
     )
-    assert doubt_of(row, upstream.health, G1) == 5
+    assert doubt_of(upstream.health, G1, row) == 5
     upstream.note_reach(
         Reach(ready=True, origins={NodeId(row.origin): WallMs(6)}, holders={}, zones={})
     )
-    assert doubt_of(row, upstream.health, G1) == 6
+    assert doubt_of(upstream.health, G1, row) == 6
     upstream.health.state, upstream.health.last_contact_wall = ShardState.CUT_OFF, WallMs(9)
-    assert doubt_of(row, upstream.health, G1) == 9
+    assert doubt_of(upstream.health, G1, row) == 9
 
 
 def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> None:

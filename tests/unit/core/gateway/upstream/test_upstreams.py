@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from crdt import VersionVector
 from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import Beat, BeatAck, Reach, Segment
-from presence_actors.core.shared.placement import shard_of
+from presence_actors.core.messages import Beat, BeatAck, Layout, Reach, Segment
+from presence_actors.core.shared.placement import serving_replicas, shard_of
 from presence_actors.core.views import AttachmentView, ZoneView
 from tests.unit.core.builders import (
     G0,
@@ -326,13 +326,14 @@ def test_an_own_worker_that_is_synced_in_some_shards_causes_one_move() -> None:
     assert [upstream.number for upstream in trial.upstreams] == [1, 2, 1]
 
 
-def test_a_shard_without_a_replica_at_the_own_worker_stays_where_it_is() -> None:
-    trial = Trial(shards=8, own_worker=W2)
+@pytest.mark.parametrize("own", [W0, W1, W2])
+def test_every_gateway_uses_the_serving_replica_even_beside_its_own(own: NodeId) -> None:
+    trial = Trial(shards=8, own_worker=own)
     trial.cluster({"a/w0": "h0", "a/w1": "h1", "a/w2": "h2"})
     streams_after(trial, 20, {node: list(range(8)) for node in (W0, W1, W2)})
-    at_home = [name(W2) in upstream.candidates for upstream in trial.upstreams]
-    assert set(at_home) == {True, False}
-    assert [node == W2 for node in nodes_of(trial)] == at_home
+    layout = Layout({"a/w0": "h0", "a/w1": "h1", "a/w2": "h2"}, 2)
+    assert (*map(name, nodes_of(trial)),) == serving_replicas(layout, shards=8)
+    assert any(name(own) in one.candidates[1:] for one in trial.upstreams)
     assert {upstream.number for upstream in trial.upstreams} == {1}
 
 

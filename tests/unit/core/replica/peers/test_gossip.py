@@ -128,6 +128,7 @@ def test_silent_peers_are_only_greeted_and_only_when_idle() -> None:
         bridges=(),
         shards={SHARD: (Position(0), Position(0))},
         can_save=True,
+        is_spare=False,
     )
     assert replica.round(0, idle=True) == [("a/w1", greeting), ("a/w2", greeting)]
 
