@@ -99,7 +99,6 @@ class PicowsConn(WSListener):
         "_sockets",
         "_transport",
         "_wire",
-        "descriptor",
         "is_backed_up",
     )
 
@@ -124,7 +123,6 @@ class PicowsConn(WSListener):
         self._closing: asyncio.TimerHandle | None = None
         self._received_frame = True
         self._silent_rounds = 0
-        self.descriptor = -1
 
     # --- called by the driver -------------------------------------------------------------------
 
@@ -150,26 +148,6 @@ class PicowsConn(WSListener):
         elif not self._wire.is_closing():
             first = self._sockets.framed(data, binary=self._binary)
             self._wire.write(b"".join([first, *(more or ())]))
-
-    def take(self) -> bytes | None:
-        """Remove and return the buffered frames, if they can be sent directly to the socket."""
-        data, more = self._buffered, self._more
-        if (
-            data is None
-            or len(data) + (sum(map(len, more)) if more else 0) > _COPIED_BYTES_MAX
-            or self._closing is not None
-            or self.descriptor < 0
-            or self._wire.get_write_buffer_size()
-            or self._wire.is_closing()
-        ):
-            return None
-        self._buffered = self._more = None
-        first = self._sockets.framed(data, binary=self._binary)
-        return b"".join([first, *more]) if more else first
-
-    def send_rest(self, data: bytes) -> None:
-        """Send the bytes that a direct send left over."""
-        self._wire.write(data)
 
     def ping(self) -> None:
         """Send a WebSocket ping."""
@@ -199,9 +177,6 @@ class PicowsConn(WSListener):
         self._transport = transport
         # Have `pause_writing` called as soon as one byte is unsent.
         self._wire.set_write_buffer_limits(high=0)
-        # Direct sends would bypass TLS.
-        if self._wire.get_extra_info("sslcontext") is None:
-            self.descriptor = self._wire.get_extra_info("socket").fileno()
         # Otherwise the headers occupy 4 kB for the lifetime of the connection.
         transport.request.headers = transport.response.headers = _NO_HEADERS
         opened, self._opened = self._opened, None
@@ -276,7 +251,6 @@ class PicowsConn(WSListener):
             self._closing.cancel()
         # Break the reference cycle with the transport, since the garbage collector rarely runs.
         self._opened = self._transport = None
-        self.descriptor = -1
         self._sockets.forget(self)
         self._sockets.driver.closed(self._connection)
 
@@ -471,7 +445,6 @@ class _Shim:
         return self if name == "socket" else self._wire.get_extra_info(name)
 
     def fileno(self) -> int:
-        """Return the socket's file descriptor."""
         number: int = self._wire.get_extra_info("socket").fileno()
         return number
 

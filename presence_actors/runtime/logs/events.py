@@ -61,8 +61,6 @@ MEANINGS: Final = {
     "LimitReached": "A user or an address has reached a limit of abuse.",
     "AcceptPaused": "A gateway lacks descriptors or memory for new connections.",
     "PoolPortFailed": "A ready gateway cannot listen on the pool's port, and keeps trying.",
-    "IoUringUnavailable": "A gateway uses one system call for each send.",
-    "IoUringFailed": "It does so from now on.",
     "KeysNotLoaded": "Public keys could not be fetched or read.",
     "NoUsableKeys": "None of the public keys is usable.",
     "NoticeRefused": "The receiver has not accepted a webhook.",
