@@ -117,6 +117,14 @@ class Detours:
             return _Outbound.ROUND
         return _Outbound.STRANDED
 
+    def indirect(self, now: Instant) -> list[NodeName]:
+        """Return the peers with which frames go round, in either direction."""
+        return [
+            name
+            for name, peer in self.peers.items()
+            if now < peer.way_until or self._inbound(peer, now) is _Inbound.CARRIED
+        ]
+
     # Input.
 
     def note_cluster(self, event: ClusterChanged) -> None:

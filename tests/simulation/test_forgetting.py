@@ -23,7 +23,7 @@ from presence_actors.core.replica.persistence import batches_by_shard
 from presence_actors.core.replica.records import erasure
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.rules import is_marker, is_revocation
-from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame
+from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame, Sub, Unsub
 from presence_actors.lab.sim.cluster import world as world_module
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Faults
@@ -439,3 +439,23 @@ def test_s_pii_no_byte_of_a_file_has_the_id_of_a_forgotten_user(
     assert shown(world, ["7-other"])[0].text == "text"
     for disk in opened.values():
         disk.close()
+
+
+@pytest.mark.parametrize("is_watched_later", [False, True])
+def test_a_gateway_that_keeps_unwatched_users_keeps_no_forgotten_one(is_watched_later) -> None:
+    world = started()
+    friend = watch(world, [1], users=[ALICE, "zoe", *FRIENDS])
+    friend.ask(Unsub(users=[ALICE, "zoe"]))
+
+    def followed() -> set[str]:
+        world.run(3 * world.config.knobs.interest_linger_ms)
+        views = world.gateway(1)._gateway.subscriptions.views()
+        return {view.topic.partition(":")[2] for view in views} & {ALICE, "zoe"}
+
+    assert followed() == {ALICE, "zoe"}
+    forget(world)
+    if is_watched_later:
+        followed()
+        asks(world, friend, Sub(users=[ALICE]))
+        friend.ask(Unsub(users=[ALICE]))
+    assert followed() == {"zoe"}

@@ -3,7 +3,8 @@
 At most two faults of links and machines run at a time. A wrong clock and an overload come on top.
 Most plans are *small*: up to four machines, and faults that end within three minutes. A *large* one
 has up to 24 machines, in a *gray* one a link or a machine is sick for minutes, and the machines of
-a *pool* come and go. In a *blackout*, all machines of a zone lose power at once.
+a *pool* come and go. A *wide* one has the faults of a small one on eight machines. In a *blackout*,
+all machines of a zone lose power at once.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ _GRAY_NODES: Final = {3: 6, 5: 3, 8: 1}
 _LENGTHS_S: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600): 1}
 _OUTAGES: Final = {"cut": 6, "power-off": 3, "kill": 1}
 
-_BLACKOUT_ONE_IN: Final = 10
+_RARE_ONE_IN: Final = 10
+_WIDE_NODES: Final = 8
 _SMALL_MS: Final = 180_000
 _GRAY_MS: Final = (130_000, 170_000)
 #: The notices of spot machines, and of an operator.
@@ -58,7 +60,9 @@ def draw_promise(seed: int) -> RunPlan:
     draw = _Draw(seed)
     kinds: dict[Callable[[], None], int] = {draw.small: 12, draw.large: 2, draw.gray: 4}
     kind = draw.pick(kinds | {partial(draw.small, is_quick=True): 2, draw.pool: 5})
-    (kind if Random(f"{seed}/blackout").randrange(_BLACKOUT_ONE_IN) else draw.blackout)()
+    for name, other in (("wide", draw.wide), ("blackout", draw.blackout)):
+        kind = kind if Random(f"{seed}/{name}").randrange(_RARE_ONE_IN) else other
+    kind()
     lines = [text for _, _, text in sorted(draw.lines, key=lambda line: line[0])]
     return with_faults(with_people(draw.plan), lines)
 
@@ -117,6 +121,12 @@ class _Draw:
         if len(self.plan.zones) == 1 and self._one_in(4):
             self.plan = replace(self.plan, shards=self._random.choice([8, 16]))
         self._outages(self._random.randint(2, 5), until_ms=1 << 40)
+
+    def wide(self) -> None:
+        """Each node serves one shard to all gateways, and so is missed by all."""
+        self._shape(1, _WIDE_NODES)
+        self.plan = replace(self.plan, shards=_WIDE_NODES)
+        self._outages(self._random.randint(1, 3), until_ms=_SMALL_MS)
 
     def blackout(self) -> None:
         """Of three or more machines, one may never return."""

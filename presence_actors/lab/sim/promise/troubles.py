@@ -8,6 +8,9 @@ by. A shard is *out* at a machine that reaches no healthy one of its zone with t
 Nothing is demanded of either. Nor is it in the moment after a fault strikes, in which gateways
 change their replicas. After three outages in a row, a machine's fault lasts until it has been
 steady a minute.
+
+A shard that has lost all its replicas has its data again once it may open from the files. That
+takes more than half of the machines, and each one on which a replica has lately gone on alone.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from typing import Final
 
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, user_topic, zone_of
 from presence_actors.core.shared.placement import members_of, shard_of
-from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Machines
+from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Fate, Machines
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, READY, RESTART, Cut, Record
@@ -31,6 +34,8 @@ _ROUND_MS: Final = 1_000
 _SYNC_ROUNDS: Final = 4
 _OUTAGES: Final = 3
 _STEADY_MS: Final = 60_000
+#: A start awaits no file that the service has done without for this long.
+_OUTLIVED_MS: Final = 10_000
 
 
 class Troubles:
@@ -45,6 +50,8 @@ class Troubles:
         self._synced: dict[tuple[NodeId, ShardId], int] = {}
         #: The (worker, shard) whose data is in a file at that worker's home.
         self._filed: set[tuple[NodeName, ShardId]] = set()
+        #: {(zone, shard): {machine: when a replica there last had the data, and reached no other}}.
+        self._alone: dict[tuple[str, ShardId], dict[NodeName, int]] = {}
         #: Until when clients may return after a zone's restart, or a machine is on probation.
         self.aftermath_until = 0
         #: {machine: its outages in a row, and when the last one ends}.
@@ -188,6 +195,7 @@ class Troubles:
             at_home = [one for one in peers if world.place_of(one) == one.name]
             self._filed |= {(one.name, shard) for one in at_home if self._has_data(one, shard)}
             has_file = any((one.name, shard) in self._filed for one in at_home)
+            has_file &= self._may_open(zone, shard, replicas)
             for one in replicas:
                 rounds = self._synced.get((one.node, shard), 0) if is_faulty else _SYNC_ROUNDS
                 if rounds < _SYNC_ROUNDS:
@@ -200,6 +208,23 @@ class Troubles:
                     rounds = rounds + 1 if can_sync else 0
                 synced[one.node, shard] = rounds
         self._synced = synced
+
+    def _may_open(self, zone: str, shard: ShardId, replicas: list[Process]) -> bool:
+        """Follow which machines may alone have a write. Return whether enough of them run."""
+        world, now = self._world, self._world.elapsed_ms
+        alone = self._alone.setdefault((zone, shard), {})
+        holders = [world.place_of(one) for one in replicas if self._has_data(one, shard)]
+        for here in holders:
+            if any(there != here and self._reaches(here, there) for there in holders):
+                alone.pop(here, None)
+            else:
+                alone[here] = now
+        for there in [at for at, last in alone.items() if holders and now - last > _OUTLIVED_MS]:
+            del alone[there]
+        removed = {at for at, fate in world.fates.items() if fate is Fate.REMOVED}
+        machines = {*machines_of(self._plan, zone)} - removed - {*world.absent}
+        running = {world.place_of(one) for one in world.workers_of(zone) if one.alive}
+        return running >= alone.keys() and 2 * len(running & machines) > len(machines)
 
     def _voters(self, machines: Sequence[NodeName]) -> list[set[NodeName]]:
         """Return a zone's machines: all, those with its workers, and those that had them before.

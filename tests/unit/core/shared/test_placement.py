@@ -17,6 +17,7 @@ from presence_actors.core.shared.placement import (
     placed_on,
     rank,
     replicas_of,
+    serving_replicas,
     shard_of,
 )
 
@@ -164,3 +165,15 @@ def test_a_hashed_cluster_is_dealt_when_it_is_scaled() -> None:
     even = after(hashed, 5)
     assert even.table == dealt_on(5, 5).table != {}
     assert after(even, 6).table == dealt_on(6, 6).table
+
+
+@pytest.mark.parametrize("shards", [16, 64])
+@pytest.mark.parametrize(("nodes", "replicas"), [(3, 2), (4, 2), (4, 3), (8, 2), (9, 2), (16, 2)])
+def test_workers_serve_equally_many_shards(nodes, replicas, shards) -> None:
+    hosts = {NodeName(f"a/w{index}"): f"h{index}" for index in range(nodes)}
+    layout = dealt(Layout(hosts, replicas), shards=shards)
+    serving = serving_replicas(layout, shards=shards)
+    assert all(name in placed_on(ShardId(shard), layout) for shard, name in enumerate(serving))
+    assert {serving.count(name) for name in hosts} <= {shards // nodes, -(-shards // nodes)}
+    backwards = Layout(dict(reversed(hosts.items())), replicas, table=layout.table)
+    assert serving_replicas(backwards, shards=shards) == serving
