@@ -252,13 +252,13 @@ bench-webhooks: $(STAMP)  ## let 5,000 of 19,000 users leave during a cut, and t
 bench-triggers: $(STAMP)  ## measure what 50,000 triggers cost while armed, and when they fire (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_triggers $(ARGS)
 
-bench-sizing: $(STAMP)  ## measure what 2, 4 and 8 nodes carry, and what the loss of one costs (ARGS="--quick")
+bench-sizing: $(STAMP)  ## measure what the loss of one node costs (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_sizing $(ARGS)
 
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 
-bench-release: $(STAMP)  ## measure confirmed writes and the day beside another installation (ARGS="--beside OTHER/bin/presence")
+bench-release: $(STAMP)  ## measure confirmed writes beside another installation (ARGS="--beside OTHER")
 	$(BIN)/python -m benchmarks.bench_release $(ARGS)
 
 dist: $(STAMP)  ## build both wheels, their source archives and the npm package in dist/

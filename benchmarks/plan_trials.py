@@ -8,8 +8,6 @@ import itertools
 import math
 import random
 import time
-import urllib.request
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -17,7 +15,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import psutil
 from msgspec.structs import replace
-from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.crowd import Socket, frames_of
 from benchmarks.own_process import OwnProcess
@@ -27,7 +24,6 @@ from presence_actors.actors.directory import LinkSample
 from presence_actors.config import Knobs
 from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.replica.records.user_records import last_seen_record
-from presence_actors.core.shared.histogram import BOUNDS_MS
 from presence_actors.core.stored import Restored, Sessions, ShardKey, StoredShard
 from presence_actors.core.vocabulary import (
     STATUSES_CAP,
@@ -39,7 +35,7 @@ from presence_actors.core.vocabulary import (
     Set,
     Sub,
 )
-from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.meters import BatchWaits, Processes
 from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.capacity.model import Resource, Size, Workload
@@ -354,6 +350,8 @@ class _Meter:
         self._local, self._loads, self._trial, self._report = local, loads, trial, report
         self._ports = list(local.gateways())
         self._nodes = Processes(local.gateways().values())
+        urls = [one.metrics_url for one in local.cluster.descriptions() if one.metrics_url]
+        self._waits = BatchWaits(urls, Knobs().batch_ms)
 
     def run(self) -> Run:
         self._command("add", clients=_NOBODY, ports=[])
@@ -418,8 +416,7 @@ class _Meter:
                 return
 
     def _section(self, workload: Workload) -> Sample:
-        # A scrape costs CPU and bytes, so the waits are read before and after the load.
-        waits = self._waits()
+        self._waits.start()
         memory_before, began = self._nodes.memory, time.monotonic()
         self._command("play", workload=workload)
         time.sleep(_WARM_UP_S)
@@ -435,26 +432,10 @@ class _Meter:
             "link_bytes": round(sum(map(_sent_per_s, links, self._local.cluster.sample_links()))),
         }
         self._command("rest")
-        waits = self._waits() - waits
-        # The first bucket also has the requests that arrived just before their batch.
-        visible = waits[math.inf] * (1 - BOUNDS_MS[0] / Knobs().batch_ms)
-        busy = round(min(1, (waits[math.inf] - waits[BOUNDS_MS[0]]) / (visible or 1)), 2)
+        busy = round(self._waits.busy_share(), 2)
         self._report(f"  {cpu.share:.2f} cores, {busy:.0%} in batches")
         grown = memory - memory_before
         return Sample(workload=workload, age_s=age_s, use=use, busy=busy, grown_bytes=grown)
-
-    def _waits(self) -> Counter[float]:
-        """Return {milliseconds: the sampled requests that gateways have read within that time}."""
-        waits: Counter[float] = Counter()
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        for url in filter(None, (one.metrics_url for one in self._local.cluster.descriptions())):
-            with direct.open(url, timeout=_CONNECT_S) as response:
-                families = text_string_to_metric_families(response.read().decode())
-            (family,) = (one for one in families if one.name == "presence_batch_wait_seconds")
-            for sample in family.samples:
-                if "le" in sample.labels:
-                    waits[1_000 * float(sample.labels["le"])] += int(sample.value)
-        return waits
 
 
 def _sent_per_s(first: LinkSample, last: LinkSample) -> float:

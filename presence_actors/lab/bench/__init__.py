@@ -1,7 +1,9 @@
 """`presence bench`, and the tools that it shares with the benchmarks of the repository.
 
-Start with `day.py` for the day, and with `rooms.py` for busy rooms; `comparison.py` runs both. To
-add a system to the rooms, describe it in `systems.py`, and give it a dialect in `raw/change_load/`.
+Start with `day.py` for the day, and with `rooms.py` for busy rooms; `comparison.py` runs both.
+`growth_simulated.py` and `growth_real.py` compare sizes of a cluster. To add a system to the rooms,
+describe it in `systems.py`, and give it a dialect in `raw/change_load/`.
+
 The tests are in `tests/unit/lab/bench` and `tests/integration/bench`.
 
 A system could look cheap by losing changes. So one generator drives every system, and compares its

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 import typer
@@ -17,9 +17,12 @@ from presence_actors.errors import Unavailable, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.lab.bench.figures import Figure
-    from presence_actors.lab.bench.plan import DayPlan, Plan, Turns
+    from presence_actors.lab.bench.installations import Installation
+    from presence_actors.lab.bench.plan import DayPlan, GrowthPlan, Plan, Turns
     from presence_actors.lab.bench.results import Comparison
-    from presence_actors.lab.bench.systems import System
+    from presence_actors.lab.bench.systems import DaySystem, System
+
+_Plan = TypeVar("_Plan", bound=msgspec.Struct)
 
 _QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; at most 5 minutes.")
 _ONLY: Final = typer.Option(
@@ -28,21 +31,32 @@ _ONLY: Final = typer.Option(
 )
 _WORKLOAD: Final = typer.Option(
     help="Measure only this. Default: the day and busy rooms. The capacity is the highest multiple "
-    "of the day's events that one core carries. Messages are measured as with --alternate."
+    "of the day's events that one core carries. Messages are measured as with --alternate. Growth "
+    "compares clusters whose users and events grow with their nodes."
 )
-_USERS: Final = typer.Option(help="Online users of the day. Default: 5000, or 1000 with --quick.")
+_USERS: Final = typer.Option(
+    help="Online users of the day. Default: 5000, or 1000 with --quick. In growth, those of each "
+    "node: 600."
+)
 _NODES: Final = typer.Option(
     min=1,
     max=8,
     help="Servers of each system in the day. Default: 2. With 1, ours is presence serve, and "
-    "--together applies.",
+    "--together applies. In growth it can be repeated. Default: 1, 2, 4 and 8.",
+)
+_BESIDE: Final = typer.Option(
+    metavar="FOLDER",
+    help="Also measure this checkout or virtual environment, of 0.5.0 or later, in growth or the "
+    "day; --together applies. This installation shows the spread of equal code. Can be repeated.",
 )
 _TOGETHER: Final = typer.Option(
-    "--together", help="Play only the day, against both systems at once, and kill no server."
+    "--together", help="Play only the day, against all systems at once, and kill no server."
 )
 _FRIENDS: Final = typer.Option(min=1, max=500, help="Friends of each user. Default: 100.")
 _CELEBRITY: Final = typer.Option("--celebrity", help="All watch one user, who changes every 5 s.")
-_REPEAT: Final = typer.Option(min=1, help="Run the day this many times, and report medians.")
+_REPEAT: Final = typer.Option(
+    min=1, help="Run the day or growth this many times, and report medians."
+)
 _NO_CAPS: Final = typer.Option("--no-caps", help="The day's clients announce no capabilities.")
 _PROFILES: Final = typer.Option(
     "--profiles", help="The day's users each have a profile and an activity. Needs --only ours."
@@ -66,9 +80,30 @@ _ALTERNATE: Final = _in_turns(
     "--only then names a part: idle, changes or heartbeats.",
 )
 _RUNS: Final = _in_turns(min=1, help="Report medians of this many runs. Default: 3.")
-_SECONDS: Final = _in_turns(min=0.1, max=3_600, help="The length of a section. Default: 10.")
+_SECONDS: Final = _in_turns(
+    min=0.1, max=3_600, help="The length of a section. Default: 10, or 12 in growth."
+)
 _HEARTBEATS: Final = _in_turns(min=1, help="Heartbeats per second. Default: 4000.")
-_APART: Final = _in_turns("--apart", help="Run 2 workers and 2 gateways instead of 2 nodes.")
+
+_in_growth: Final = partial(typer.Option, rich_help_panel="Growth")
+_ROUTING: Final = _in_growth(
+    help="Measure only random friends, or only tenants with one gateway each. Default: both."
+)
+_PART: Final = _in_growth(help="Measure only simulated or only real clusters. Default: both.")
+
+
+class Routing(StrEnum):
+    """The values of `--routing`."""
+
+    RANDOM = "random"
+    HOMES = "homes"
+
+
+class Part(StrEnum):
+    """The values of `--part`."""
+
+    SIMULATED = "simulated"
+    REAL = "real"
 
 
 class Workload(StrEnum):
@@ -78,6 +113,7 @@ class Workload(StrEnum):
     ROOMS = "rooms"
     MESSAGES = "messages"
     CAPACITY = "capacity"
+    GROWTH = "growth"
 
 
 def register(app: typer.Typer) -> None:
@@ -91,7 +127,8 @@ def bench(  # noqa: PLR0913  # one per option
     only: Annotated[list[str] | None, _ONLY] = None,
     workload: Annotated[Workload | None, _WORKLOAD] = None,
     users: Annotated[int | None, _USERS] = None,
-    nodes: Annotated[int | None, _NODES] = None,
+    nodes: Annotated[list[int] | None, _NODES] = None,
+    beside: Annotated[list[Path] | None, _BESIDE] = None,
     together: Annotated[bool, _TOGETHER] = False,
     friends: Annotated[int | None, _FRIENDS] = None,
     celebrity: Annotated[bool, _CELEBRITY] = False,
@@ -108,7 +145,8 @@ def bench(  # noqa: PLR0913  # one per option
     runs: Annotated[int | None, _RUNS] = None,
     seconds: Annotated[float | None, _SECONDS] = None,
     heartbeats: Annotated[int | None, _HEARTBEATS] = None,
-    apart: Annotated[bool, _APART] = False,
+    routing: Annotated[Routing | None, _ROUTING] = None,
+    part: Annotated[Part | None, _PART] = None,
 ) -> None:
     """Measure this service beside Node.js with Redis, Socket.IO and Phoenix.Presence.
 
@@ -119,20 +157,41 @@ def bench(  # noqa: PLR0913  # one per option
     from presence_actors.lab.bench.comparison import compare
 
     files, rates = _Files(json_file, markdown), rate or []
-    of_day = _words(users=users, nodes=nodes, friends=friends, repeat=repeat, watch=watch)
-    of_day += ["--celebrity"] * celebrity + ["--no-caps"] * no_caps + ["--profiles"] * profiles
-    of_day += ["--together"] * together
+    sizes, others = sorted(set(nodes or [])), _installations(beside or [])
+    only_day = _words(watch=watch) + ["--celebrity"] * celebrity + ["--no-caps"] * no_caps
+    only_day += ["--profiles"] * profiles + ["--together"] * together
+    if workload is Workload.GROWTH:
+        unused = _words(clients=clients, runs=runs, heartbeats=heartbeats) + ["--rate"] * len(rates)
+        _refuse(only_day + unused + ["--alternate"] * alternate, "--workload growth")
+        growth = _given(
+            plans.QUICK_GROWTH if quick else plans.GrowthPlan(),
+            seed=seed,
+            nodes=tuple(sizes) or None,
+            routings=None if routing is None else (routing is Routing.HOMES,),
+            users=users,
+            friends=friends,
+            repeats=repeat,
+            real_s=seconds,
+        )
+        _growth(_systems(only or [], rooms=False), others, growth, part, files)
+        return
+    _require(
+        "--workload growth",
+        _words(routing=routing, part=part) + ["a second --nodes"] * len(sizes[1:]),
+    )
+    size = sizes[0] if sizes else None
+    of_day = _words(users=users, nodes=size, friends=friends, repeat=repeat) + only_day
+    of_day += ["--beside"] * len(others)
     if alternate or workload is Workload.MESSAGES:
         usual = plans.QUICK_ALTERNATING if quick else plans.FULL_ALTERNATING
         plan = _plan(usual, clients=clients, rates=rates, seed=seed, seconds=seconds)
         runs = runs or (1 if quick else None)
         turns = _turns(workload, only or [], of_day, runs=runs, heartbeats=heartbeats)
-        _alternate(plan, turns, files, apart=apart)
+        _alternate(plan, turns, files)
         return
-    if unused := _words(runs=runs, seconds=seconds, heartbeats=heartbeats) + ["--apart"] * apart:
-        raise UsageError(f"{unused[0]} needs --alternate", remedy="add that, or leave it out")
+    _require("--alternate", _words(runs=runs, seconds=seconds, heartbeats=heartbeats))
     of_rooms = [word for one in rates for word in _words(rate=one)]
-    together = together or nodes == 1
+    together = together or size == 1 or bool(others)
     workload = workload or (Workload.DAY if together else None)
     rooms = workload in (None, Workload.ROOMS)
     if workload:
@@ -142,10 +201,10 @@ def bench(  # noqa: PLR0913  # one per option
         raise UsageError("--profiles: the other systems have none", remedy="add --only ours")
     day_plan = None
     if workload is not Workload.ROOMS:
-        day_plan = _day_plan(
+        day_plan = _given(
             plans.QUICK_DAY if quick else plans.FULL_DAY,
             users=users,
-            nodes=nodes,
+            nodes=size,
             friends=friends,
             celebrity=celebrity,
             repeats=repeat,
@@ -153,11 +212,14 @@ def bench(  # noqa: PLR0913  # one per option
             profiles=profiles,
             watch_s=None if watch is None else float(watch),
         )
+        _require_users(day_plan)
     plan = _plan(plans.QUICK if quick else plans.FULL, clients=clients, rates=rates, seed=seed)
     files.require_writable()
     if day_plan and (together or workload is Workload.CAPACITY):
         _refuse(_words(watch=watch), "a day without a kill")
-        _without_kill(systems, day_plan, seed, files, is_capacity=workload is Workload.CAPACITY)
+        _without_kill(
+            systems, others, day_plan, seed, files, is_capacity=workload is Workload.CAPACITY
+        )
         return
     words = ["presence", "bench", *["--quick"] * quick]
     words += [word for name in only or [] for word in ("--only", name)]
@@ -200,36 +262,101 @@ def _report(found: "Comparison", files: _Files) -> None:
         raise typer.Exit(1)
 
 
-def _alternate(plan: "Plan", turns: "Turns", files: _Files, *, apart: bool) -> None:
+def _alternate(plan: "Plan", turns: "Turns", files: _Files) -> None:
     from presence_actors.lab.bench.alternation import alternate
-    from presence_actors.lab.bench.systems import BASELINE, OURS, OURS_APART
+    from presence_actors.lab.bench.systems import BASELINE, OURS
 
     files.require_writable()
-    ours = OURS_APART if apart else OURS
     with _measuring() as step:
         figures = alternate(
-            ours, BASELINE, plan, turns, step=step, skip=lambda what: say(f"Left out: {what}")
+            OURS, BASELINE, plan, turns, step=step, skip=lambda what: say(f"Left out: {what}")
         )
     title = f"{plan.clients:,} clients in rooms of {plan.room_size}, against {BASELINE.title}"
     _report_figures(title, turns.runs, figures, files)
 
 
 def _without_kill(
-    chosen: "list[System]", plan: "DayPlan", seed: int, files: _Files, *, is_capacity: bool
+    chosen: "list[System]",
+    others: "list[Installation]",
+    plan: "DayPlan",
+    seed: int,
+    files: _Files,
+    *,
+    is_capacity: bool,
 ) -> None:
     from presence_actors.lab.bench.day_capacity import measure_capacity
     from presence_actors.lab.bench.day_together import measure_together
-    from presence_actors.lab.bench.figures import medians_of
+    from presence_actors.lab.bench.figures import side_by_side
     from presence_actors.lab.bench.programs import allow_clients
-    from presence_actors.lab.bench.systems import DAY_SYSTEMS
+    from presence_actors.lab.bench.systems import installed
 
     allow_clients(plan.users, "--users", spare=plan.users)
-    systems = [one for one in DAY_SYSTEMS if one.name in {each.name for each in chosen}]
+    versions, baseline = _sides(chosen, others)
+    systems = [*map(installed, versions), *baseline]
     with _measuring() as step:
         found = (measure_capacity if is_capacity else measure_together)(systems, plan, seed, step)
+    figures = side_by_side(dict(zip((one.title for one in systems), found, strict=True)))
     servers = "one server" if plan.nodes == 1 else f"{plan.nodes} servers"
-    title = f"{' against '.join(one.title for one in systems)}: {plan.users:,} users on {servers}"
-    _report_figures(f"{title}, with right checksums", plan.repeats, medians_of(*found), files)
+    title = f"The day of {plan.users:,} users on {servers}, with right checksums"
+    _report_figures(title, plan.repeats, figures, files)
+
+
+def _growth(
+    chosen: "list[System]",
+    others: "list[Installation]",
+    plan: "GrowthPlan",
+    part: Part | None,
+    files: _Files,
+) -> None:
+    from presence_actors.lab.bench.figures import side_by_side
+    from presence_actors.lab.bench.growth_real import measure_growth, slowed
+    from presence_actors.lab.bench.growth_simulated import simulate_growth
+    from presence_actors.lab.bench.programs import allow_clients, require_program
+
+    _require_users(plan.day(1, homes=True))
+    versions, baseline = _sides(chosen, others)
+    if part is Part.SIMULATED and not versions:
+        raise UsageError("--part simulated: only ours has a simulator", remedy="leave out --only")
+    files.require_writable()
+    allow_clients(plan.users * max(plan.nodes), "--users", spare=plan.users)
+    figures: list[Figure] = []
+    try:
+        with _measuring() as step:
+            for program in ("node", *["npm", "redis-server"] * len(baseline)):
+                if part is not Part.SIMULATED:
+                    require_program(program)
+            if versions and part is not Part.REAL:
+                figures += side_by_side(simulate_growth(versions, plan, step))
+            if part is not Part.SIMULATED:
+                systems = [*(slowed(one, plan) for one in versions), *baseline]
+                figures += side_by_side(measure_growth(systems, plan, step))
+    finally:
+        if figures:
+            each = f"{plan.users:,} users and {plan.rate:g} events a second for each node"
+            _report_figures(
+                f"Growth with {each}, with right checksums", plan.repeats, figures, files
+            )
+
+
+def _installations(paths: list[Path]) -> "list[Installation]":
+    """Return the installations of `--beside`, each with a title of its own."""
+    from presence_actors.lab.bench.installations import THIS, find_installation
+
+    found = {THIS.title: THIS}
+    for one in map(find_installation, paths):
+        title = f"{one.title} ({len(found)})" if one.title in found else one.title
+        found[title] = msgspec.structs.replace(one, title=title)
+    return list(found.values())[1:]
+
+
+def _sides(
+    chosen: "list[System]", others: "list[Installation]"
+) -> "tuple[list[Installation], list[DaySystem]]":
+    """Return the versions of this service that are to run, and the baseline if that is."""
+    from presence_actors.lab.bench.installations import THIS
+    from presence_actors.lab.bench.systems import BASELINE, NODE_REDIS_DAY, OURS
+
+    return [THIS] * (OURS in chosen) + others, [NODE_REDIS_DAY] * (BASELINE in chosen)
 
 
 @contextlib.contextmanager
@@ -282,6 +409,11 @@ def _turns(
     )
 
 
+def _require(option: str, unused: list[str]) -> None:
+    if unused:
+        raise UsageError(f"{unused[0]} needs {option}", remedy="add that, or leave it out")
+
+
 def _refuse(unused: list[str], mode: str) -> None:
     if unused:
         raise UsageError(f"{unused[0]} does not apply to {mode}", remedy="leave one of them out")
@@ -305,13 +437,15 @@ def _systems(names: list[str], *, rooms: bool) -> "list[System]":
     return [system for system in SYSTEMS if system.name in (names or known)]
 
 
-def _day_plan(usual: "DayPlan", **fields: object) -> "DayPlan":
+def _given(usual: _Plan, **fields: object) -> _Plan:
     given = {name: value for name, value in fields.items() if value is not None}
-    plan = msgspec.structs.replace(usual, **given)
+    return msgspec.structs.replace(usual, **given)
+
+
+def _require_users(plan: "DayPlan") -> None:
     _require_whole_rooms("--users", plan.users, plan.room_size)
     if plan.friends >= plan.users * plan.accounts_per_user:
         raise UsageError(f"--friends {plan.friends}: too few accounts", remedy="use more --users")
-    return plan
 
 
 def _require_whole_rooms(option: str, count: int, room_size: int) -> None:

@@ -7,21 +7,19 @@ All sessions end with `bye`. A step is short, so it can pass slightly above the 
 
 from __future__ import annotations
 
-import contextlib
 import math
 import os
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
-import psutil
 
 from presence_actors.errors import UsageError
 from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.day_schedule import Population
 from presence_actors.lab.bench.figures import Figure
-from presence_actors.lab.bench.meters import Meter, in_turn
+from presence_actors.lab.bench.meters import Meter, in_turn, pin
 from presence_actors.lab.bench.plan import P99_MS_MAX, DayPlan
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.bench.systems import DaySystem, Running
@@ -79,7 +77,7 @@ def measure_capacity(
     """Return each system's figures of all runs, or raise `InvalidRun` or `Skipped`."""
     if len(os.sched_getaffinity(0)) == 1:
         raise UsageError("the capacity needs two cores: one for the servers, and one for the load")
-    rate = plan.users / plan.change_interval_s + plan.users / plan.session_s
+    rate = plan.events_per_s
     found: dict[str, list[Figure]] = {system.name: [] for system in systems}
     firsts = dict.fromkeys(found, _FIRST_RATE / rate)
     for run in range(plan.repeats):
@@ -110,8 +108,8 @@ class _OneCore:
     ) -> None:
         self._load, self._population, self._plan = load, population, plan
         self._meter, cores = Meter(running), os.sched_getaffinity(0)
-        _pin([*running.process_ids, *running.ray_process_ids], max(cores))
-        _pin(load.cpu.ids, min(cores))
+        pin([*running.process_ids, *running.ray_process_ids], {max(cores)})
+        pin(load.cpu.ids, {min(cores)})
 
     def rush(self, multiple: float) -> Rush:
         load, population = self._load, self._population
@@ -133,11 +131,3 @@ class _OneCore:
         return Rush(
             multiple, max(p99s, default=math.inf), late_ms, setbacks, used.share, generator.share
         )
-
-
-def _pin(process_ids: Iterable[int], core: int) -> None:
-    for process_id in process_ids:
-        with contextlib.suppress(psutil.NoSuchProcess):
-            for thread in psutil.Process(process_id).threads():
-                with contextlib.suppress(ProcessLookupError):
-                    os.sched_setaffinity(thread.id, {core})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import math
 import secrets
 import subprocess
@@ -63,7 +62,8 @@ class DayLoad:
     Each method raises `InvalidRun` if the generator has failed.
     """
 
-    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], name: str = "the load generator") -> None:
+        self._name = name
         assert process.stdin is not None
         assert process.stdout is not None
         self._commands, self._replies = process.stdin, process.stdout
@@ -77,7 +77,7 @@ class DayLoad:
         reply = self._replies.readline()
         _, failed, cause = reply.decode(errors="replace").strip().partition("error: ")
         if failed or not reply.endswith(b"\n"):
-            raise InvalidRun(f"the load generator failed: {cause or 'it has exited'}")
+            raise InvalidRun(f"{self._name} failed: {cause or 'it has exited'}")
         return reply
 
     def tally(self) -> Tally:
@@ -88,9 +88,9 @@ class DayLoad:
         """Return the checksum of what each online client believes."""
         return msgspec.json.decode(self.run("checksums"), type=list[int])
 
-    def connect(self, users: int) -> None:
-        """Start the first sessions, and wait for their lists."""
-        if late := int(self.run("connect", users, _CONNECT_S_MAX)):
+    def connect(self, users: int, first: int = 0) -> None:
+        """Start consecutive sessions, and wait for their lists."""
+        if late := int(self.run("connect", first, users, _CONNECT_S_MAX)):
             raise InvalidRun(f"{late:,} clients had no list after {_CONNECT_S_MAX:g} s")
 
     def settle(self, expected: list[int], patience_s: float) -> list[int]:
@@ -109,20 +109,26 @@ class DayLoad:
 
 @contextlib.contextmanager
 def started(
-    system: DaySystem, plan: DayPlan, sessions: list[Session], deadline: float = math.inf
+    system: DaySystem,
+    plan: DayPlan,
+    sessions: list[Session],
+    deadline: float = math.inf,
+    *,
+    slow: int = 1,
 ) -> Iterator[tuple[Running, DayLoad]]:
-    """Run a system and its generator, which fails at a time on the monotonic clock."""
+    """Run a system and its generator, which fails at a time on the monotonic clock.
+
+    `slow` is the factor by which the system's timers are stretched.
+    """
     command, key = [require_program("node"), str(_PROGRAM)], secrets.token_hex(32)
     deadline = min(deadline, time.monotonic() + _RUN_S_MAX)
     with (
         tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
-        # Ray prints a notice of a killed process, which would precede the report.
-        contextlib.redirect_stdout(io.StringIO()),
         system.run(Path(folder), key.encode(), plan.nodes) as running,
         # It stops first, to spare a drain.
         child_process(command, own_session=True, deadline=deadline) as process,
     ):
         load = DayLoad(process)
-        load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles)
+        load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles, slow)
         time.sleep(plan.warm_up_s)
         yield running, load

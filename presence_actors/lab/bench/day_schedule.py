@@ -9,16 +9,19 @@ import functools
 import math
 import random
 from collections import Counter, deque
+from collections.abc import Iterable
 from typing import Final, Literal
 
 import msgspec
 
 from presence_actors.lab.bench.plan import DayPlan
 
-__all__ = ["Event", "Period", "Population", "Schedule", "Session", "make_schedule"]
+__all__ = ["Event", "Period", "Population", "Schedule", "Session", "checksum_of", "make_schedule"]
 
 _OFFLINE, _ONLINE, _AWAY = 1, 2, 3
+_CODES: Final = {"offline": _OFFLINE, "online": _ONLINE, "away": _AWAY}
 _MODULUS: Final = 2**32
+_VISITOR_FRIENDS: Final = 500
 #: At a server that survives the kill.
 _CELEBRITY_SEAT: Final = 1
 #: The share of the seats that one period may use.
@@ -48,6 +51,11 @@ class Period(msgspec.Struct, frozen=True):
 
     seconds: float
     events: list[Event]
+
+    @property
+    def count(self) -> int:
+        """The changes and new sessions."""
+        return sum(one.action in ("change", "start") for one in self.events)
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,24 +96,45 @@ class Population:
     def __init__(self, plan: DayPlan, seed: int) -> None:
         self._plan = plan
         self._rng = rng = random.Random(seed)
-        self._everyone = list(range(plan.users * plan.accounts_per_user))
-        self._unseen = deque(rng.sample(self._everyone, len(self._everyone)))
-        self._celebrities = [self._unseen[-1 - _CELEBRITY_SEAT]] * plan.celebrity
-        self._statuses = [_OFFLINE] * len(self._everyone)
-        self._second_seats = rng.sample(range(plan.users), plan.users)
+        accounts, homes = plan.users * plan.accounts_per_user, plan.nodes if plan.homes else 1
+        #: For each home: its accounts, and those that are offline. Without homes, all share one.
+        self._accounts = [range(home, accounts, homes) for home in range(homes)]
+        self._unseen = [deque(rng.sample(one, len(one))) for one in self._accounts]
+        self._celebrities = [self._unseen[0][-1 - _CELEBRITY_SEAT]] * plan.celebrity
+        self._statuses = [_OFFLINE] * accounts
+        self._second_places = rng.sample(range(plan.users // homes), plan.users // homes)
         self.sessions: list[Session] = []
         self._seats = [self._start(seat) for seat in range(plan.users)]
 
     def _start(self, seat: int) -> int:
-        plan, user = self._plan, self._unseen.pop()
-        drawn = self._celebrities + self._rng.sample(self._everyone, plan.friends + 1)
+        plan, homes = self._plan, len(self._accounts)
+        place, home = divmod(seat, homes)
+        user = self._unseen[home].pop()
+        drawn = self._celebrities + self._rng.sample(self._accounts[home], plan.friends + 1)
         friends = [other for other in dict.fromkeys(drawn) if other != user][: plan.friends]
-        size = plan.room_size
-        rooms = [f"room:a{seat // size}", f"room:b{self._second_seats[seat] // size}"]
+        places = {"a": place, "b": self._second_places[place]}
+        rooms = [f"room:{kind}{at // plan.room_size * homes + home}" for kind, at in places.items()]
         self._statuses[user] = _ONLINE
         server = seat % plan.nodes
         self.sessions.append(Session(user=user, server=server, friends=friends, rooms=rooms))
         return len(self.sessions) - 1
+
+    def add_visitors(self) -> range:
+        """Add sessions that watch the accounts that a server has not seen. Return their places.
+
+        They stand for the sessions of earlier hours, of which a server may have kept something.
+        """
+        first, online = len(self.sessions), [self.sessions[at] for at in self._seats]
+        for server in range(self._plan.nodes):
+            seen = {friend for one in online if one.server == server for friend in one.friends}
+            rest = [one for one in self._accounts[server % len(self._accounts)] if one not in seen]
+            for at in range(0, len(rest), _VISITOR_FRIENDS):
+                user, friends = (
+                    len(self._statuses) + len(self.sessions),
+                    rest[at:][:_VISITOR_FRIENDS],
+                )
+                self.sessions.append(Session(user=user, server=server, friends=friends, rooms=[]))
+        return range(first, len(self.sessions))
 
     def advance(
         self, seconds: float, *, has_churn: bool = True, dropped_share: float = 0
@@ -131,7 +160,7 @@ class Population:
                 events.append(Event(at_s, "drop" if drops > 0 else "bye", session))
                 drops -= 1
                 self._statuses[user] = _OFFLINE
-                self._unseen.appendleft(user)
+                self._unseen[seat % len(self._unseen)].appendleft(user)
                 self._seats[seat] = self._start(seat)
                 events.append(Event(at_s, "start", self._seats[seat]))
             else:
@@ -158,13 +187,24 @@ class Population:
         for session in online:
             rooms.update(dict.fromkeys(session.rooms, hashes[session.user]))
         return [
-            functools.reduce(
-                lambda total, room: (_hash(total) + rooms[room]) % _MODULUS,
-                session.rooms,
-                sum(hashes[friend] for friend in session.friends),
+            _combined(
+                sum(hashes[one] for one in session.friends), map(rooms.__getitem__, session.rooms)
             )
             for session in online
         ]
+
+
+def checksum_of(*lists: Iterable[tuple[str, str]]) -> int:
+    """Return the checksum of the users and statuses in a client's friend list, and in its rooms."""
+    friends, *rooms = (
+        sum(_hash(int(user[1:]) * 8 + _CODES.get(status, 0)) for user, status in one)
+        for one in lists
+    )
+    return _combined(friends, rooms)
+
+
+def _combined(friends: int, rooms: Iterable[int]) -> int:
+    return functools.reduce(lambda total, room: (_hash(total) + room) % _MODULUS, rooms, friends)
 
 
 def _hash(value: int) -> int:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from statistics import median
+
+import numpy as np
 
 from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.day_schedule import Schedule, make_schedule
@@ -60,6 +61,7 @@ class _Side:
     ) -> None:
         self._load, self._schedule, self._add = load, schedule, figures.append
         self._meter, users = Meter(running), schedule.plan.users
+        self._empty_bytes = self._meter.resident_bytes()
         load.connect(users)
         used, _ = self._meter.used()
         self._add(Figure("CPU per connect with its list", users, used.per(users) / 1e3, "ms"))
@@ -80,8 +82,11 @@ class _Side:
             "Change to a friend": tally.changes_ms,
         }
         for name, samples in times.items():
-            if samples:
-                self._add(Figure(f"{name}, p50", len(samples), median(samples), "ms"))
+            for rank in (50, 99) if samples else ():
+                value = float(np.percentile(samples, rank))
+                self._add(Figure(f"{name}, p{rank}", len(samples), value, "ms"))
+        users, grown = self._schedule.plan.users, self._meter.resident_bytes() - self._empty_bytes
+        self._add(Figure("Memory per user", users, grown / users / 1e3, "kB"))
         self._add(
             Figure("Memory of all processes", 1, self._meter.proportional_bytes()[0] / 1e6, "MB")
         )

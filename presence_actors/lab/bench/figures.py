@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import combinations
 from statistics import median
 from typing import Final
 
@@ -10,7 +11,7 @@ import msgspec
 from rich import box
 from rich.table import Table
 
-__all__ = ["Figure", "Grid", "grid_of", "json_of", "medians_of", "number"]
+__all__ = ["Figure", "Grid", "grid_of", "json_of", "medians_of", "number", "side_by_side"]
 
 _INTEGER_MIN: Final = 100
 
@@ -30,6 +31,17 @@ class Figure(msgspec.Struct, frozen=True):
     aim: float | None = None
     #: Whether the ratio is the other way round: how many times cheaper than the baseline.
     is_gain: bool = False
+    #: If systems stand side by side: {system: its value in each run}.
+    runs: dict[str, list[float]] = {}
+
+    @property
+    def ratios(self) -> dict[str, list[float]]:
+        """{two systems: their ratio in each run}. Within a run, both felt the same drift."""
+        return {
+            f"{one} / {other}": [a / b for a, b in zip(own, theirs, strict=True)]
+            for (one, own), (other, theirs) in combinations(self.runs.items(), 2)
+            if min(theirs) > 0
+        }
 
     @property
     def ratio(self) -> float | None:
@@ -62,6 +74,23 @@ def medians_of(ours: Sequence[Figure], theirs: Sequence[Figure] = ()) -> list[Fi
     return found
 
 
+def side_by_side(found: Mapping[str, Sequence[Figure]]) -> list[Figure]:
+    """Return `medians_of` the first system and the last, with the runs of all systems."""
+    first, *others = found.values()
+    return [
+        msgspec.structs.replace(
+            figure,
+            runs={
+                title: values
+                for title, figures in found.items()
+                if len(values := [one.value for one in figures if one.name == figure.name])
+                == sum(one.name == figure.name for one in first)
+            },
+        )
+        for figure in medians_of(first, others[-1] if others else ())
+    ]
+
+
 class Grid(msgspec.Struct, frozen=True):
     """A table whose rows start with a label."""
 
@@ -87,9 +116,19 @@ class Grid(msgspec.Struct, frozen=True):
 
 def grid_of(title: str, figures: Sequence[Figure]) -> Grid:
     """Return a table of at least one figure, without empty columns."""
-    rows = [_cells(figure) for figure in figures]
-    head = [name for name in rows[0] if any(row[name] for row in rows)]
-    return Grid(title, head, [[row[name] for name in head] for row in rows])
+    rows = [_cells_of_runs(one) if one.runs else _cells(one) for one in figures]
+    names = dict.fromkeys(name for row in sorted(rows, key=len, reverse=True) for name in row)
+    head = [name for name in names if any(row.get(name) for row in rows)]
+    return Grid(title, head, [[row.get(name, "") for name in head] for row in rows])
+
+
+def _cells_of_runs(one: Figure) -> dict[str, str]:
+    """Give each system and each pair a median, and the range of the runs."""
+    cells = {"Figure": f"{one.name}, {one.unit}" if one.unit else one.name}
+    for head, values in (one.runs | one.ratios).items():
+        least, most = number(min(values)), number(max(values))
+        cells[head] = number(median(values)) + ("" if least == most else f" ({least} to {most})")
+    return cells
 
 
 def _cells(one: Figure) -> dict[str, str]:
@@ -108,6 +147,9 @@ def json_of(figures: Sequence[Figure]) -> bytes:
     """Return the figures as a JSON list of objects."""
     keys = ("name", "n", "value", "unit", "yardstick", "baseline", "ratio", "aim", "met")
     rows = [{key: getattr(figure, key) for key in keys} for figure in figures]
+    for row, figure in zip(rows, figures, strict=True):
+        if figure.runs:
+            row.update(runs=figure.runs, ratios=figure.ratios)
     return msgspec.json.format(msgspec.json.encode(rows)) + b"\n"
 
 

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import math
 import os
 import platform
 import re
 import shutil
 import subprocess
 import time
-from collections.abc import Iterable
+import urllib.request
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
 import psutil
+from prometheus_client.parser import text_string_to_metric_families
 
+from presence_actors.core.shared.histogram import BOUNDS_MS
 from presence_actors.lab.bench.results import InvalidRun, Machine
 from presence_actors.lab.bench.systems import Running
 
 __all__ = [
     "OTHER_SHARE_MAX",
+    "BatchWaits",
     "Meter",
     "Processes",
     "Usage",
@@ -29,11 +35,13 @@ __all__ = [
     "commit_of",
     "cores",
     "in_turn",
+    "pin",
     "this_machine",
 ]
 
 
 _LIBC: Final = ctypes.CDLL(None)
+_SCRAPE_S: Final = 60.0
 _T = TypeVar("_T")
 
 
@@ -141,6 +149,38 @@ def _proportional_bytes(process_ids: Iterable[int]) -> int:
     return total
 
 
+class BatchWaits:
+    """Reads from the metrics of our gateways how much they have worked in batches."""
+
+    def __init__(self, urls: Sequence[str], batch_ms: int) -> None:
+        self.urls, self._batch_ms = urls, batch_ms
+        self._before: Counter[float] = Counter()
+
+    def start(self) -> None:
+        """Start a section. A scrape costs the gateways CPU and bytes."""
+        self._before = self._read()
+
+    def busy_share(self) -> float:
+        """Return the share of the clients' requests since `start` that waited for a batch."""
+        waits = self._read() - self._before
+        # The first bucket also has the requests that arrived just before their batch.
+        visible = waits[math.inf] * (1 - BOUNDS_MS[0] / self._batch_ms)
+        return min(1, (waits[math.inf] - waits[BOUNDS_MS[0]]) / (visible or 1))
+
+    def _read(self) -> Counter[float]:
+        """Return {milliseconds: the sampled requests that gateways have read within that time}."""
+        waits: Counter[float] = Counter()
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        for url in self.urls:
+            with direct.open(url, timeout=_SCRAPE_S) as response:
+                families = text_string_to_metric_families(response.read().decode())
+            (family,) = (one for one in families if one.name == "presence_batch_wait_seconds")
+            for sample in family.samples:
+                if "le" in sample.labels:
+                    waits[1_000 * float(sample.labels["le"])] += int(sample.value)
+        return waits
+
+
 # --- the machine ----------------------------------------------------------------------------------
 
 #: Other programs that use a larger share of a core get a warning.
@@ -159,6 +199,17 @@ def in_turn(run: int, systems: Iterable[_T]) -> list[_T]:
 def cores() -> int:
     """Return the number of cores that this process may use."""
     return len(os.sched_getaffinity(0))
+
+
+def pin(process_ids: Iterable[int], to: set[int], *, policy: int | None = None) -> None:
+    """Keep all threads of these processes on some cores, optionally with a policy of Linux."""
+    for process_id in process_ids:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            for thread in psutil.Process(process_id).threads():
+                with contextlib.suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread.id, to)
+                    if policy is not None:
+                        os.sched_setscheduler(thread.id, policy, os.sched_param(0))
 
 
 def busy_cpu_s() -> float:

@@ -14,7 +14,9 @@ __all__ = [
     "QUICK",
     "QUICK_ALTERNATING",
     "QUICK_DAY",
+    "QUICK_GROWTH",
     "DayPlan",
+    "GrowthPlan",
     "Plan",
     "Turns",
 ]
@@ -98,6 +100,8 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     celebrity_interval_s: float = 5.0
     #: The servers of each system.
     nodes: int = 2
+    #: Whether each server has one tenant, whose users watch and meet only each other.
+    homes: bool = False
     room_size: int = 20
     #: The mean length of a session, and the mean time between a user's changes of status.
     session_s: float = 1_200.0
@@ -124,9 +128,45 @@ class DayPlan(msgspec.Struct, frozen=True, kw_only=True):
     #: A step of the search for the capacity.
     rush_s: float = 6.0
 
+    @property
+    def events_per_s(self) -> float:
+        """The changes and new sessions of all users."""
+        return self.users / self.change_interval_s + self.users / self.session_s
+
 
 #: The watch outlasts the wait for a user who has vanished with the server.
 FULL_DAY: Final = DayPlan(watch_s=120.0)
 QUICK_DAY: Final = DayPlan(
     users=1_000, seconds=8.0, dropped_share=0.0, storm_s=3.0, calm_s=2.0, rush_s=1.0
 )
+
+
+class GrowthPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """Clusters whose users and events grow with their nodes. An event is a change or a session."""
+
+    seed: int = 0
+    nodes: tuple[int, ...] = (1, 2, 4, 8)
+    #: The values of `DayPlan.homes`.
+    routings: tuple[bool, ...] = (False, True)
+    #: For each node: its users, and its events per second, which are near its limit.
+    users: int = 600
+    rate: float = 400.0
+    friends: int = 100
+    #: A few users stand for many, so their sessions are short. As with real ones, a gateway follows
+    #: an unused topic for a few hundredths of a session.
+    linger_ms: int = 50
+    repeats: int = 1
+    #: How long each cluster is measured.
+    simulated_s: float = 1.5
+    real_s: float = 12.0
+
+    def day(self, nodes: int, *, homes: bool) -> DayPlan:
+        """Return the users of one cluster."""
+        return DayPlan(users=nodes * self.users, nodes=nodes, homes=homes, friends=self.friends)
+
+    def slow(self, nodes: int) -> int:
+        """Return by what factor real nodes are slowed, so that all fit one core with their load."""
+        return 2 * nodes
+
+
+QUICK_GROWTH: Final = GrowthPlan(nodes=(2, 4), users=100, simulated_s=0.3, real_s=2.0)

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -130,7 +130,12 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 @contextlib.contextmanager
 def child_process(
-    command: list[str], *, own_session: bool = False, deadline: float = math.inf
+    command: list[str],
+    *,
+    own_session: bool = False,
+    deadline: float = math.inf,
+    folder: Path | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program with pipes for its input and output, and kill it on exit.
 
@@ -139,12 +144,15 @@ def child_process(
         own_session: Whether to start a session. Linux can share busy cores equally among sessions.
             The cluster has one, so a baseline with one for each process would have an advantage.
         deadline: The time on the monotonic clock at which the program is killed.
+        folder, environment: Its own, instead of those of this process.
     """
     # A separate group keeps Ctrl-C from the program. Otherwise its peers would report errors.
     process = subprocess.Popen(
         [sys.executable, "-I", "-S", "-c", _LAUNCHER, *command],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
+        cwd=folder,
+        env=environment,
         start_new_session=own_session,
         process_group=None if own_session else 0,
     )
@@ -159,10 +167,16 @@ def child_process(
         process.communicate()
 
 
-def wait_for_line(process: subprocess.Popen[bytes], name: str, *, containing: bytes = b"") -> bytes:
+def wait_for_line(
+    process: subprocess.Popen[bytes],
+    name: str,
+    *,
+    containing: bytes = b"",
+    within_s: float = _START_S,
+) -> bytes:
     """Return the first matching line of the output. Kill the process if that takes too long."""
     assert process.stdout is not None
-    timer = threading.Timer(_START_S, process.kill)
+    timer = threading.Timer(within_s, process.kill)
     timer.start()
     last = b"no output"
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import re
 import secrets
 import shutil
@@ -18,7 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from presence_actors.actors.local import local_ray
+from presence_actors.actors.local.addresses import free_ports
+from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import NO_DATA, Knobs
+from presence_actors.lab.bench.installations import COMMAND, THIS, Installation
 from presence_actors.lab.bench.programs import (
     SOURCES,
     build_node,
@@ -37,11 +42,12 @@ __all__ = [
     "BASELINE",
     "DAY_SYSTEMS",
     "OURS",
-    "OURS_APART",
     "SYSTEMS",
     "DaySystem",
     "Running",
     "System",
+    "installed",
+    "running_installed",
     "running_of",
     "running_redis",
     "running_serve",
@@ -66,6 +72,8 @@ class Running(msgspec.Struct, frozen=True, kw_only=True):
     ray_process_ids: list[int] = []
     #: The process behind each port. Only the day needs them.
     server_ids: list[int] = []
+    #: Where our gateways serve their metrics.
+    metrics_urls: list[str] = []
     #: By the name of a program or library.
     versions: dict[str, str] = {}
 
@@ -118,6 +126,8 @@ class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
 # --- this service ---------------------------------------------------------------------------------
 
 
+#: Beyond the timeout of `presence up`, which names the cause.
+_UP_S: Final = 300.0
 _OUR_HEARTBEAT: Final = Heartbeat(
     description="a JSON ping from the client, and its pong",
     interval_s=Knobs().heartbeat_ms / 1_000,
@@ -137,40 +147,96 @@ def _running_ours(**options: Any) -> Iterator[Running]:  # noqa: ANN401
         yield running_of(cluster)
 
 
+def _key_file(path: Path, key: bytes) -> Path:
+    path.touch(0o600)
+    path.write_bytes(key)
+    return path
+
+
+def _access_flags(installation: Installation, folder: Path, token_key: bytes | None) -> list[str]:
+    if token_key is None:
+        return ["--dev"]
+    # The systems beside ours check no permissions either. Release 0.5.0 needs no flag for that.
+    has_flag = installation is THIS or b"--open " in installation.ask(
+        folder, *COMMAND, "up", "--help"
+    )
+    return [*["--open"] * has_flag, f"--jwt-key-file={_key_file(folder / 'token.key', token_key)}"]
+
+
 @contextlib.contextmanager
 def running_serve(
-    folder: Path, token_key: bytes | None, *flags: str, webhook: str = ""
+    folder: Path,
+    token_key: bytes | None,
+    *flags: str,
+    webhook: str = "",
+    installation: Installation = THIS,
 ) -> Iterator[Running]:
     """Run `presence serve` with its files in a folder. Without a key, it accepts `dev:NAME`."""
-
-    def file_with(key: bytes, name: str) -> Path:
-        (folder / name).touch(0o600)
-        (folder / name).write_bytes(key)
-        return folder / name
-
-    command = [sys.executable, "-m", "presence_actors.cli", "serve", "--port=0", "--json"]
-    command += [f"--data={folder / 'data'}", "--log-level=error", *flags]
-    if token_key is None:
-        command.append("--dev")
-    else:  # The systems beside ours check no permissions either.
-        command += ["--open", f"--jwt-key-file={file_with(token_key, 'token.key')}"]
+    words = ["serve", "--port=0", "--json", f"--data={folder / 'data'}", "--log-level=error"]
+    words += ["--metrics-port=0", *flags, *_access_flags(installation, folder, token_key)]
     if webhook:
-        key_file = file_with(secrets.token_hex(32).encode(), "webhook.key")
-        command += [f"--webhook={webhook}", f"--webhook-key-file={key_file}"]
-    with child_process(command) as process:
+        key_file = _key_file(folder / "webhook.key", secrets.token_hex(32).encode())
+        words += [f"--webhook={webhook}", f"--webhook-key-file={key_file}"]
+    with installation.process(folder, *COMMAND, *words) as process:
         line = wait_for_line(process, "presence serve", containing=b'"url"')
         yield Running(
             ports=[int(re.findall(rb":(\d+)", line)[0])],
             process_ids=[process.pid],
             server_ids=[process.pid],
+            metrics_urls=msgspec.json.decode(line)["metrics_urls"],
             versions={"Python": _python_build()},
         )
 
 
-def _running_our_day(folder: Path, token_key: bytes, nodes: int) -> AbstractContextManager[Running]:
+@contextlib.contextmanager
+def running_installed(
+    installation: Installation, folder: Path, token_key: bytes, nodes: int, *flags: str
+) -> Iterator[Running]:
+    """Run `presence up` of an installation, or for one node its `presence serve`."""
     if nodes == 1:
-        return running_serve(folder, token_key)
-    return _running_ours(token_key=token_key, nodes=nodes)
+        with running_serve(folder, token_key, *flags, installation=installation) as running:
+            yield running
+        return
+    port = free_ports(nodes)
+    words = ["up", "--foreground", f"--nodes={nodes}", f"--port={port}", "--metrics-port=0"]
+    words += ["--log-level=error", *flags, *_access_flags(installation, folder, token_key)]
+    with installation.process(folder, *COMMAND, *words) as process:
+        wait_for_line(process, "presence up", containing=b" is up", within_s=_UP_S)
+        state = StateFolder(folder / "a").read()
+        assert state is not None
+        assert state.local_ray is not None
+        try:
+            seats = msgspec.json.decode(installation.ask(folder, *COMMAND, "status", "--json"))
+            gateways = [its for one in seats.values() if (its := one["description"])["url"]]
+            gateways.sort(key=lambda one: int(one["url"].rpartition(":")[2]))
+            ids = [one["process_id"] for one in gateways]
+            others = {one.pid for one in local_ray.processes_of(state.local_ray)} - set(ids)
+            yield Running(
+                ports=[*range(port, port + nodes)],
+                process_ids=ids,
+                ray_process_ids=sorted(others),
+                server_ids=ids,
+                metrics_urls=[one["metrics_url"] for one in gateways],
+            )
+        finally:
+            process.kill()
+            local_ray.stop(state.local_ray)
+
+
+def installed(installation: Installation) -> DaySystem:
+    """Return an installation as a system of the day. Several can run at once."""
+    title = installation.title
+    return DaySystem(
+        name=title, title=title, setup="", run=partial(running_installed, installation)
+    )
+
+
+@contextlib.contextmanager
+def _running_our_day(folder: Path, token_key: bytes, nodes: int) -> Iterator[Running]:
+    start = partial(_running_ours, nodes=nodes) if nodes > 1 else partial(running_serve, folder)
+    # Ray prints a notice of a killed process, which would precede the report.
+    with contextlib.redirect_stdout(io.StringIO()), start(token_key=token_key) as running:
+        yield running
 
 
 def running_of(cluster: ScratchCluster) -> Running:
@@ -211,11 +277,6 @@ OURS_SMALLEST: Final = System(
     dialect="native",
     heartbeat=_OUR_HEARTBEAT,
     run=lambda _setup: _running_ours(nodes=1, data=NO_DATA),
-)
-
-#: Only for `--alternate`.
-OURS_APART: Final = msgspec.structs.replace(
-    OURS, run=lambda _setup: _running_ours(workers=2, gateways=2)
 )
 
 OURS_DAY: Final = DaySystem(

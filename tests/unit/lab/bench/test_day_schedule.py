@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from presence_actors.lab.bench.day_schedule import make_schedule
+from presence_actors.lab.bench.day_schedule import Population, make_schedule
 from presence_actors.lab.bench.plan import DayPlan
 
 PLAN = DayPlan(users=100, seconds=120)
@@ -26,6 +26,23 @@ def test_users_spread_over_the_nodes_and_all_watch_a_celebrity_who_stays():
     assert [one for one in schedule.sessions if celebrity.user not in one.friends] == [celebrity]
     assert {len(set(one.friends)) for one in schedule.sessions} == {100}
     assert [one.action for one in schedule.day.events if one.session == 1] == ["change"] * 72
+
+
+def test_with_homes_no_user_friend_or_room_is_at_two_servers():
+    people = Population(DayPlan(users=120, nodes=3, homes=True), 0)
+    people.rush(1, 2_000)
+    assert len(people.sessions) > 2 * 120
+    met = {(n, one.server) for one in people.sessions for n in (one.user, *one.friends, *one.rooms)}
+    assert len(met) == len(dict(met))
+    rooms = Counter(room for one in people.sessions[:120] for room in one.rooms)
+    assert list(rooms.values()) == [20] * 12
+
+
+def test_with_the_visitors_each_server_has_seen_each_account_once_or_more():
+    people = Population(DayPlan(users=200, nodes=2, friends=5), 0)
+    assert len(people.add_visitors()) > 2
+    seen = {(one.server, friend) for one in people.sessions for friend in one.friends}
+    assert len(seen) == 2 * 2_000
 
 
 def test_the_seed_decides_the_schedule():

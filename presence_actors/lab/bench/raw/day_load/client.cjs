@@ -11,6 +11,7 @@ class Client {
   /** `crowd` has the settings, and keeps the tally; see `main.cjs`. */
   constructor({ user, server, friends, rooms }, token, crowd) {
     this.user = user;
+    this.server = server;
     this.token = token;
     this.crowd = crowd;
     this.beliefs = new Beliefs(friends, rooms, crowd);
@@ -55,8 +56,9 @@ class Client {
   dial() {
     if (this.session) this.crowd.onAttempt(this);
     const greetingMs = this.policy.begin(performance.now());
-    this.timer = setTimeout(() => this.onLost("no welcome in time"), greetingMs);
-    this.connection = new Connection(this.crowd.ports[this.policy.server], this);
+    this.timer = setTimeout(() => this.onLost("no welcome in time"), greetingMs * this.crowd.slow);
+    const server = this.crowd.slow > 1 ? this.server : this.policy.server;
+    this.connection = new Connection(this.crowd.ports[server], this);
   }
 
   onOpen() {

@@ -12,6 +12,8 @@ const { Client, HEARTBEAT_MS } = require("./client.cjs");
 
 const TICK_MS = 2;
 const CONNECTING_MAX = 100;
+/** Times `crowd.slow`. A gateway admits the share that it gets in one burst. */
+const CONNECTING_IF_SLOW = 30;
 
 const newTally = () => ({
   beganAt: performance.now(),
@@ -37,6 +39,8 @@ const crowd = {
   caps: [],
   /** Whether each user has a profile and an activity. */
   hasProfiles: false,
+  /** By what factor the servers' timers are stretched. Above 1, a refused client keeps its server. */
+  slow: 1,
   /** By user: the clients whose session has begun and not ended, connected or not. */
   online: new Map(),
   /** Those of them that lack a connection or a complete list. */
@@ -100,9 +104,9 @@ async function sleepUntil(at) {
 }
 
 const COMMANDS = {
-  prepare(ports, key, caps, sessions, hasProfiles) {
+  prepare(ports, key, caps, sessions, hasProfiles, slow) {
     tokenKey = key;
-    Object.assign(crowd, { ports, caps, hasProfiles });
+    Object.assign(crowd, { ports, caps, hasProfiles, slow });
     COMMANDS.add(sessions);
     startHeartbeats();
   },
@@ -111,12 +115,13 @@ const COMMANDS = {
     for (const one of sessions) clients.push(new Client(one, tokenOf(`u${one.user}`), crowd));
   },
 
-  /** Starts the first `count` sessions. Returns how many have no list after `seconds`. */
-  async connect(count, seconds) {
+  /** Starts `count` sessions. Returns how many have no list after `seconds`. */
+  async connect(first, count, seconds) {
     const endAt = performance.now() + seconds * 1_000;
+    const atOnce = Math.max(CONNECTING_MAX, CONNECTING_IF_SLOW * crowd.slow);
     let started = 0;
     while ((started < count || crowd.waiting.size > 0) && performance.now() < endAt) {
-      while (started < count && crowd.waiting.size < CONNECTING_MAX) clients[started++].start();
+      while (started < count && crowd.waiting.size < atOnce) clients[first + started++].start();
       await sleep(TICK_MS);
     }
     return count - started + crowd.waiting.size;
