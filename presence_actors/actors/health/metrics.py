@@ -73,7 +73,7 @@ METRICS: Final = {
     "deliveries_total": "Frames about rooms and users, counted once per subscriber.",
     "batch_wait_seconds": "Time from a client's frame until the gateway handles it; a sample.",
     "change_delay_seconds": "Time from a change at its first replica to its frame for subscribers, "
-    "by two clocks. Each frame counts once, and snapshots do not.",
+    "by two clocks. Under load it is a sample, without snapshots.",
     "zone_lag_seconds": "Age of the newest news from the other zone.",
     "refusals_total": "Error frames and HTTP errors sent to clients, by their code.",
     "limit_refusals_total": "Refusals by a limit of abuse, or by a fixed one.",
