@@ -255,7 +255,7 @@ bench-triggers: $(STAMP)  ## measure what 50,000 triggers cost while armed, and 
 bench-sizing: $(STAMP)  ## measure what the loss of one node costs (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_sizing $(ARGS)
 
-bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--nodes")
+bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--clients 200")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 
 bench-release: $(STAMP)  ## measure confirmed writes beside another installation (ARGS="--beside OTHER")

@@ -54,9 +54,8 @@ _FRIENDS: Final = 3
 _CONNECTING_MAX: Final = 50
 _TIMEOUT_S: Final = 60.0
 _NEW_KEY: Final = "restart --rolling --jwt-key-file new --jwt-old-key-file old"
-#: The commands for each form of cluster. An empty one changes nothing.
-_APART: Final = ("", "scale --workers 4", "scale --workers 2", "scale --gateways 3", _NEW_KEY)
-_NODES: Final = ("", "scale --nodes 4", "scale --nodes 2", "scale --nodes 3", _NEW_KEY)
+#: An empty command changes nothing.
+_COMMANDS: Final = ("", "scale --nodes 4", "scale --nodes 2", "scale --nodes 3", _NEW_KEY)
 #: The clients are observed for this long after each command.
 _AFTER_S: Final = 10.0
 #: After the last one, until every grace period and lease that it may have started is over.
@@ -257,7 +256,7 @@ def run_command(command: str, states: Path) -> None:
 def _commands(context: RunContext) -> tuple[str, ...]:
     if context.options.large:
         return "", f"{_NEW_KEY} --over 2s", f"scale --nodes {context.options.large // 2}"
-    return _NODES if context.options.nodes else _APART
+    return _COMMANDS
 
 
 async def observe(
@@ -302,11 +301,11 @@ def total_of(steps: list[Step]) -> Step:
 def changes(context: RunContext) -> Iterator[Figure]:
     """Measure each command and the whole run. Then fail after a false event or a wrong view."""
     keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
-    form = {"nodes": 2} if context.options.nodes else {"workers": 2, "gateways": 2}
+    size = {"nodes": 2}
     if large := context.options.large:
-        form = {"nodes": large, "shards": 1 << (large - 1).bit_length()}
+        size = {"nodes": large, "shards": 1 << (large - 1).bit_length()}
     knobs = Knobs(pulse_ms=context.options.pulse)
-    with scratch_cluster(token_key=keys["old"], webhook_key=None, knobs=knobs, **form) as scratch:
+    with scratch_cluster(token_key=keys["old"], webhook_key=None, knobs=knobs, **size) as scratch:
         for name, key in keys.items():
             write_secret(scratch.states / name, key)
         urls = scratch.cluster.gateway_urls
@@ -328,7 +327,6 @@ def changes(context: RunContext) -> Iterator[Figure]:
 
 if __name__ == "__main__":
     runner = Runner("Scaling and a rolling restart under load", [changes], quick=None)
-    runner.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
     runner.add_argument("--large", type=int, metavar="N", help="restart N nodes, then halve them")
     runner.add_argument("--pulse", type=int, default=0, metavar="MS", help="force a pulse")
     runner.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")

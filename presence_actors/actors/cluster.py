@@ -11,10 +11,10 @@ import os
 import signal
 import time
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
+from functools import partial, wraps
 from itertools import product
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self
 
 import msgspec
 import ray
@@ -42,10 +42,12 @@ from presence_actors.actors.directory import (
     Inspection,
     LinkSample,
     Overview,
+    Role,
     Seat,
     actor_of,
     find_node,
     find_seat,
+    seats_in,
     seats_of,
 )
 from presence_actors.actors.health.diagnosis import (
@@ -68,7 +70,7 @@ from presence_actors.actors.local.state_folder import (
 from presence_actors.actors.ray import actor_factory, connection, guardian, head, machine_tasks
 from presence_actors.actors.release import require_ray, this_release
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, generation_of
-from presence_actors.config import NO_DATA, ClusterConfig
+from presence_actors.config import NO_DATA, ClusterConfig, refuse_separate
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.views import GatewayView
@@ -90,6 +92,20 @@ _POLL_SECONDS: Final = 0.2
 _RAY_POLL_SECONDS: Final = 0.5
 #: The default of an argument whose value stays as it is in the running cluster.
 _KEEP: Final[Any] = msgspec.UNSET
+
+
+_Arguments = ParamSpec("_Arguments")
+
+
+def _of_nodes(method: Callable[_Arguments, None]) -> Callable[_Arguments, None]:
+    """Let a method name the changelog's step if it is given `workers` or `gateways`."""
+
+    @wraps(method)
+    def checked(*arguments: _Arguments.args, **options: _Arguments.kwargs) -> None:
+        refuse_separate(options)
+        method(*arguments, **options)
+
+    return checked
 
 
 class Cluster:
@@ -241,7 +257,7 @@ class Cluster:
         """
 
         def lacking() -> list[str]:
-            gateways = self._inspect_seats(seats_of(self.config, "gateway")).items()
+            gateways = self._inspect_seats(self._seats("gateway")).items()
             return [
                 name
                 for name, one in gateways
@@ -452,7 +468,7 @@ class Cluster:
 
     def inspect(self) -> dict[str, Inspection | None]:
         """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
-        return self._inspect_seats(seats_of(self.config))
+        return self._inspect_seats(self._seats())
 
     def other_zones(self) -> list[str]:
         """Return the other zones that this one knows, except those that it has retired."""
@@ -461,12 +477,12 @@ class Cluster:
 
     def restart_wait(self) -> str | None:
         """Describe the gateways' wait for the clients of an earlier run, if they are waiting."""
-        gateways = seats_of(self.config, "gateway")
+        gateways = self._seats("gateway")
         return restart_wait(self._inspect_seats(gateways).values())
 
     def unread(self) -> str | None:
         """Describe the shards that stay closed without an operator or a machine, if any."""
-        reports = self._inspect_seats(seats_of(self.config, "worker"), "report").values()
+        reports = self._inspect_seats(self._seats("worker"), "report").values()
         if unread_records(reports, self.config) is None:
             return None
         return unread_records(reports, self.config, self.directory().backups)
@@ -493,12 +509,12 @@ class Cluster:
 
     def unposted(self) -> str | None:
         """Describe the stored triggers that cannot be posted for want of a webhook, if any."""
-        workers = seats_of(self.config, "worker")
+        workers = self._seats("worker")
         return unposted_triggers(self._inspect_seats(workers, "report").values())
 
     def sample_links(self) -> list[LinkSample]:
         """Return the counters of each seat's links. Raises the same errors as `ask`."""
-        return [self.ask(seat, "sample_links") for seat in seats_of(self.config)]
+        return [self.ask(seat, "sample_links") for seat in self._seats()]
 
     def supervisor_process_id(self) -> int:
         """Return the process id of the supervisor's current incarnation."""
@@ -513,28 +529,25 @@ class Cluster:
 
     # Scaling and restarting.
 
+    @_of_nodes
     def scale(  # each is an option of the command
         self,
         *,
         nodes: int | None = None,
-        workers: int | None = None,
-        gateways: int | None = None,
         replicas: int | None = None,
         over_ms: int = OVER_MS,
         wait: bool = True,
         timeout_s: float | None = None,
         progress: Progress = lambda _stage: None,
     ) -> None:
-        """Add or remove processes, or change the number of replicas. Other counts stay.
+        """Add or remove nodes, or change the number of replicas.
 
         A change loses no session and causes no event at subscribers. The supervisor carries it out,
         so it goes on if this process exits. A later one replaces it, wherever it has got to.
 
         Args:
             nodes: The number of nodes.
-            workers: The number of workers. Sets workers and gateways apart.
-            gateways: The number of gateways. Sets them apart too.
-            replicas: Replicas per shard. The default follows the size: 2, or 1 on one worker.
+            replicas: Replicas per shard. The default follows the size: 2, or 1 on one node.
             over_ms: The time over which each gateway that stops sends its clients away.
             wait: Whether to wait for the end of the change.
             timeout_s: As in `wait_changed`.
@@ -551,14 +564,12 @@ class Cluster:
                 f"{running.release.python}, and this is {this_release()}",
                 remedy=f"scale with that release, or change to this one with: {restart}",
             )
-        if running.config.nodes_per_machine and (nodes, workers, gateways) != (None, None, None):
+        if running.config.nodes_per_machine and nodes is not None:
             raise UsageError(
                 f"cluster {self.config.zone} follows its machines",
                 remedy="add or drain a machine, or restart it with another --nodes-per-machine",
             )
-        config = resized(
-            running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
-        )
+        config = resized(running.config, nodes=nodes, replicas=replicas)
         order = replace(running.order, is_restart=self._is_restarting(running), over_ms=over_ms)
         self._order(running, replace(running, config=config, order=order))
         if wait:
@@ -607,6 +618,7 @@ class Cluster:
         """Return `settings()`, or raise `UsageError` if that release cannot run beside ours."""
         running = self.settings()
         change_rules.require_upgradable([running])
+        change_rules.require_nodes(running.config, self.descriptions())
         return running
 
     def restart_with(
@@ -797,7 +809,7 @@ class Cluster:
             change_rules.require_no_split(running, wanted, inspections, directory)
         if restarts and not refuse_old_tokens:
             change_rules.require_same_tokens(in_use, wanted)
-        if restarts or bool(config.nodes) != bool(running.config.nodes):
+        if restarts:
             change_rules.require_stand_ins(directory, config)
         if self._state.local_ray is not None:
             preconditions.require_usable_certificate(config)
@@ -859,7 +871,7 @@ class Cluster:
 
     def open_shards(self) -> list[int]:
         """Let the shards that lack their records serve without them, and return those."""
-        workers = seats_of(self.config, "worker")
+        workers = self._seats("worker")
         return sorted({shard for seat in workers for shard in self.ask(seat, "open_shards")})
 
     def _require_known(self, zone: str) -> None:
@@ -877,14 +889,11 @@ class Cluster:
     # Injecting faults.
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """Kill a worker's process through Ray, or with SIGKILL if `hard`. It is started again.
-
-        The worker and the gateway of a node share their process, so both die.
-        """
+        """Kill a worker's node through Ray, or with SIGKILL if `hard`. It is started again."""
         self._kill(Seat(self.config.zone, "worker", index), hard=hard)
 
     def kill_gateway(self, index: int, *, hard: bool = False) -> None:
-        """Kill a gateway's process, like `kill_worker`."""
+        """Kill a gateway's node. This is the same as `kill_worker`."""
         self._kill(Seat(self.config.zone, "gateway", index), hard=hard)
 
     def kill_supervisor(self) -> None:
@@ -959,7 +968,7 @@ class Cluster:
             raise UsageError(
                 f"zone {zone} cannot be partitioned from itself", remedy="name two zones"
             )
-        ours = [seat.node_name for seat in seats_of(self.config, "worker")]
+        ours = [seat.node_name for seat in self._seats("worker")]
         theirs = [NodeName(f"{zone}/w{index}") for index in range(workers)]
         directions = [*product(ours, theirs), *product(theirs, ours)]
         return self._tell_actors(
@@ -980,7 +989,7 @@ class Cluster:
 
     def _kill(self, seat: Seat, *, hard: bool) -> None:
         if not hard:
-            ray.kill(self._require(actor_of(self.config, seat)), no_restart=False)
+            ray.kill(self._require(self._actor_of(seat)), no_restart=False)
             return
         if self._state.local_ray is None:
             raise UsageError("only processes of a local Ray can be killed hard")
@@ -1033,7 +1042,7 @@ class Cluster:
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
             self._refresh()
-            gateways = self._inspect_seats(seats_of(self.config, "gateway")).values()
+            gateways = self._inspect_seats(self._seats("gateway")).values()
             return end_of_run(gateways, before=self._previous_end(), now=SystemClock().now().wall)
         return WallMs(0)
 
@@ -1052,7 +1061,7 @@ class Cluster:
         """Describe the changes that are still unsaved after `_SAVE_SECONDS`, if there are any."""
         if self.config.data == NO_DATA:
             return None
-        workers = seats_of(self.config, "worker")
+        workers = self._seats("worker")
         deadline = time.monotonic() + _SAVE_SECONDS
         while True:
             is_last = time.monotonic() > deadline
@@ -1173,10 +1182,21 @@ class Cluster:
         Raises:
             Unavailable: The actor does not exist or does not respond.
         """
-        actor: Any = self._require(actor_of(self.config, seat))
+        actor: Any = self._require(self._actor_of(seat))
         call = actor.ask.remote(seat, method, *arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
             return ray.get(call, timeout=_CALL_SECONDS)
+
+    def _seats(self, role: Role | None = None) -> list[Seat]:
+        """Return the seats, also the separate ones of 0.5.0, so that these can stop in order."""
+        if self.config.nodes:
+            return seats_of(self.config, role)
+        zone = self.config.zone
+        seats = (seat for name in actor_factory.actor_names(zone) for seat in seats_in(name, zone))
+        return sorted(seat for seat in seats if role in (None, seat.role))
+
+    def _actor_of(self, seat: Seat) -> str:
+        return actor_of(seat) if self.config.nodes else seat.actor_name
 
     def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
         ask = getattr(self._require(SUPERVISOR), method)
@@ -1194,7 +1214,7 @@ class Cluster:
         """Inspect seats side by side. A worker's `report` omits the digests of all its entries."""
         calls: dict[Seat, Any] = {}
         for seat in seats:
-            handle: Any = self._find(actor_of(self.config, seat))
+            handle: Any = self._find(self._actor_of(seat))
             calls[seat] = None if handle is None else handle.ask.remote(seat, method)
         deadline = time.monotonic() + _CALL_SECONDS
         inspections: dict[str, Inspection | None] = {}

@@ -80,10 +80,9 @@ def require_another(
     """
     others = [seat for seat in seats_of(config, "gateway") if seat != leaving]
     if not others:
-        option = "--nodes" if config.nodes else "--gateways"
         raise UsageError(
             f"{leaving.node_name} is the only gateway",
-            remedy=f"start more: {command_for(config.zone, f'scale {option} 2')}",
+            remedy=f"start more: {command_for(config.zone, 'scale --nodes 2')}",
         )
     closed: list[Seat] = []
     for seat in others:

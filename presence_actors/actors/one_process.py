@@ -32,7 +32,7 @@ from presence_actors.actors.health.diagnosis import (
 )
 from presence_actors.actors.local.state_folder import StateFolder, end_file_in, read_end, write_end
 from presence_actors.actors.seats.gateway import HostedGateway
-from presence_actors.actors.seats.hosting import host_seats
+from presence_actors.actors.seats.hosting import host_node
 from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Settings
@@ -144,13 +144,13 @@ class OneProcessZone:
 
     def require_node(self, node: int) -> int:
         """Return the index of a node, or raise `UsageError` if there is no such node."""
-        if node not in range(count := self._settings.config.gateways):
+        if node not in range(count := self._settings.config.nodes):
             raise UsageError(f"there is no node {node!r}", remedy=f"give 0 to {count - 1}")
         return node
 
     def cut(self, node: int | None = None) -> None:
         """Drop all frames between a node, by default the last, and the others. Needs `faults`."""
-        last = self._settings.config.gateways - 1
+        last = self._settings.config.nodes - 1
         if not last:
             raise UsageError("a cut needs two sides", remedy="start the server with 2 nodes")
         index = last if node is None else self.require_node(node)
@@ -188,7 +188,8 @@ class OneProcessZone:
             retries=False,
         )
         for seats in actors_of(settings.config).values():
-            self.seats |= host_seats(seats, settings, runtime, first=True, limits=self._limits)
+            hosted = host_node(seats, settings, runtime, first=True, limits=self._limits)
+            self.seats.update(zip(seats, hosted, strict=True))
         for one in self.seats.values():
             await one.start()
             self._supervision.learn(one.describe())
@@ -290,7 +291,7 @@ def _require_startable(settings: Settings) -> None:
     preconditions.require_valid_services(settings)
     preconditions.require_usable_machine(config)
     if config.metrics_port and config.metrics_port != default.metrics_port:
-        for port in range(config.metrics_port, config.metrics_port + config.gateways):
+        for port in range(config.metrics_port, config.metrics_port + config.nodes):
             preconditions.require_free_port("metrics_port", config.metrics_host, port)
 
 

@@ -133,7 +133,7 @@ def generation_of(settings: Settings) -> str:
     """
     relevant = msgspec.structs.replace(
         settings,
-        config=msgspec.structs.replace(settings.config, nodes=1, workers=1, gateways=1, replicas=1),
+        config=msgspec.structs.replace(settings.config, nodes=1, replicas=1),
         allowed_origins=tuple(sorted({*settings.allowed_origins})),
         remembered=Remembered(),
         fallback=None,

@@ -17,6 +17,7 @@ from presence_actors.cli.run import (
     recovery,
     serve,
 )
+from presence_actors.config import refuse_separate
 from presence_actors.lab.bench import command as bench
 from presence_actors.lab.capacity import command as plan
 from presence_actors.lab.demo import command as demo
@@ -58,6 +59,14 @@ class _Commands(TyperGroup):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  # private types
         _tidy_help(self, ctx)
         return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:  # noqa: ANN401  # private types
+        try:
+            return super().invoke(ctx)
+        except Exception as error:
+            # Typer's error for an unknown flag has this attribute, and a private class.
+            refuse_separate([getattr(error, "option_name", "")])
+            raise
 
 
 def _tidy_help(command: Any, context: Any) -> None:  # noqa: ANN401

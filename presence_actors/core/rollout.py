@@ -40,7 +40,7 @@ __all__ = [
 
 
 class Actor(msgspec.Struct, frozen=True):
-    """A process and its seats."""
+    """A process and its seats. Only the simulator has processes with one."""
 
     name: str
     worker: NodeName | None = None
@@ -149,8 +149,8 @@ def next_step(
     leaving = pending(wanted, running)
     if broken := [one.actor for one in leaving if one.is_broken]:
         return Stop(broken)
-    taken = {seat for one in running for seat in one.actor.seats}
-    if missing := [actor for actor in wanted if taken.isdisjoint(actor.seats)]:
+    existing = {one.actor for one in running}
+    if missing := [actor for actor in wanted if actor not in existing]:
         return Start(missing)
     if kept := [one for one in running if one.is_draining and one not in leaving]:
         return Undrain(kept[0].actor)
@@ -165,7 +165,7 @@ def next_step(
     if ailing := [one for one in running if one.ailment is not None]:
         # An actor that is not up is the cause of the others' ailments.
         return Wait(str(min(ailing, key=lambda one: one.is_up).ailment))
-    steps = [_take_out(group, wanted, running, placed) for group in _groups(wanted, leaving)]
+    steps = [_take_out(one, wanted, running, placed) for one in _in_turn(wanted, leaving)]
     possible = (step for step in steps if not isinstance(step, Wait) or step.is_bounded)
     return next(possible, steps[0] if steps else None)
 
@@ -187,50 +187,41 @@ def _placement(wanted: Sequence[Actor], replicas: int, running: Sequence[Running
     return Placement(frozenset(workers), replicas)
 
 
-def _groups(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[list[Running]]:
-    """Group the actors that stop together, because one node takes their seats. Sort by turn.
+def _in_turn(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[Running]:
+    """Sort the actors that are to stop.
 
-    A group that has begun comes first. Gateways that go for good come last, since they can take the
+    One that has begun comes first. Gateways that go for good come last, since they can take the
     clients of the others until then.
     """
-    successors = {seat: actor.name for actor in wanted for seat in actor.seats}
-    groups: dict[str, list[Running]] = {}
-    for one in leaving:
-        groups.setdefault(successors.get(one.actor.seats[0], one.actor.name), []).append(one)
     return sorted(
-        groups.values(),
-        key=lambda group: (
-            not any(one.is_draining or one.is_resting for one in group),
-            any(one.actor.gateway not in {None, *successors} for one in group),
+        leaving,
+        key=lambda one: (
+            not (one.is_draining or one.is_resting),
+            one.actor.gateway is not None and one.actor not in wanted,
         ),
     )
 
 
 def _take_out(
-    group: list[Running], wanted: Sequence[Actor], running: Sequence[Running], placed: Placement
+    one: Running, wanted: Sequence[Actor], running: Sequence[Running], placed: Placement
 ) -> Step:
-    """Return the next step towards stopping a group."""
-    seats = [seat for actor in wanted for seat in actor.seats]
-    storing = [one for one in group if one.has_shards]
-    for one in storing:
-        if placed.replicas == 1 or one.actor.worker not in seats:
-            return Wait(f"the shards of {one.actor.worker} have no other place")
-    for one in group:
-        if one.actor.gateway is not None and not one.is_draining:
-            to = _receivers(one, wanted, running)
-            alone = Wait(f"no gateway other than {one.actor.gateway} accepts clients")
-            return Drain(one.actor, to) if to else alone
-        if one.clients:
-            http = one.http_sessions
-            left = http if http and http.count == one.clients else f"{one.clients} sessions"
-            return Wait(f"{one.actor.gateway} still has {left}", is_bounded=True)
-    for one in storing:
-        if not one.is_released:
-            return Rest(one.actor)
-    for one in group:
-        if one.is_awaited:
-            return Wait(f"proxies may still use {one.actor.gateway}", is_bounded=True)
-    return Stop([one.actor for one in group])
+    """Return the next step towards stopping an actor."""
+    actor = one.actor
+    if one.has_shards and (placed.replicas == 1 or actor not in wanted):
+        return Wait(f"the shards of {actor.worker} have no other place")
+    if actor.gateway is not None and not one.is_draining:
+        to = _receivers(one, wanted, running)
+        alone = Wait(f"no gateway other than {actor.gateway} accepts clients")
+        return Drain(actor, to) if to else alone
+    if one.clients:
+        http = one.http_sessions
+        left = http if http and http.count == one.clients else f"{one.clients} sessions"
+        return Wait(f"{actor.gateway} still has {left}", is_bounded=True)
+    if one.has_shards and not one.is_released:
+        return Rest(actor)
+    if one.is_awaited:
+        return Wait(f"proxies may still use {actor.gateway}", is_bounded=True)
+    return Stop([actor])
 
 
 def _receivers(

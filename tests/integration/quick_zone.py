@@ -18,13 +18,12 @@ QUICK = Knobs(
 
 
 class QuickZone(OneProcessZone):
-    """Workers and gateways apart. Any token opens everything. `webhook` is a URL and a key."""
+    """Each node has all shards. Any token opens everything. `webhook` is a URL and a key."""
 
     def __init__(
         self,
         *,
-        workers=2,
-        gateways=2,
+        nodes=2,
         knobs=QUICK,
         limits=None,
         abuse=None,
@@ -33,9 +32,8 @@ class QuickZone(OneProcessZone):
         webhook=("",),
     ):
         config = ClusterConfig(
-            workers=workers,
-            replicas=workers,
-            gateways=gateways,
+            nodes=nodes,
+            replicas=nodes,
             shards=4,
             port=0,
             metrics_port=None,

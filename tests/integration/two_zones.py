@@ -46,16 +46,10 @@ class TwoZones(NamedTuple):
 
 
 @contextmanager
-def two_zones(
-    states: Path, *, token_key: bytes | None = None, apart: bool = False
-) -> Iterator[TwoZones]:
-    """Start both zones with the scenarios' short leases, and stop them on exit.
-
-    Both consist of nodes, unless `apart` gives zone `a` separate workers and gateways.
-    """
+def two_zones(states: Path, *, token_key: bytes | None = None) -> Iterator[TwoZones]:
+    """Start both zones with the scenarios' short leases, and stop them on exit."""
     access = {"open" if token_key else "dev": True}
     config = ClusterConfig(
-        nodes=0 if apart else 2,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,

@@ -7,13 +7,13 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Any, Final
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect
 from presence_actors.core.events import ClientDisconnected, ClientSent, GuestConnected
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Identity
 from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.wire.stock.channels import Turn
 from presence_actors.wire.stock.frames import Version
@@ -37,9 +37,7 @@ class GuestWorld(World):
 
     def __init__(self, *, workers: int = 2, gateways: int = 2, seed: int = 1) -> None:
         super().__init__(
-            ClusterConfig(
-                workers=workers, gateways=gateways, shards=4, replicas=workers, knobs=KNOBS
-            ),
+            SimConfig(workers=workers, gateways=gateways, shards=4, replicas=workers, knobs=KNOBS),
             seed=seed,
         )
         self.guests: dict[ConnectionId, Guest] = {}

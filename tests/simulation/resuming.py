@@ -28,7 +28,6 @@ from random import Random
 from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
-from presence_actors.config import ClusterConfig
 from presence_actors.core.entries import IntentStatus, entry_ref
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
@@ -46,6 +45,7 @@ from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Intent, KeyRange, Patch, Set, Sub, Unset, UserStatus
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
@@ -103,7 +103,7 @@ class Trials:
         self.random = Random(seed)
         workers = self.random.choice([2, 3])
         self.world = World(
-            ClusterConfig(
+            SimConfig(
                 workers=workers,
                 gateways=_GATEWAYS,
                 shards=_SHARDS,

@@ -6,12 +6,13 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from crdt import Row
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session.interface import JoinHappened, LeaveHappened, StatusHappened
 from presence_actors.core.vocabulary import ClientMessage, ServerMessage, Set, StatusFrame, Sub
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 
@@ -52,7 +53,7 @@ def small_world(
 ) -> World:
     """Return a ready world with one shard and, by default, a replica on each worker."""
     world = World(
-        ClusterConfig(
+        SimConfig(
             workers=workers,
             gateways=gateways,
             shards=1,

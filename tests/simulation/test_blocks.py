@@ -23,6 +23,7 @@ from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import NodeName, RequestId
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub, Unset
 from presence_actors.lab.sim.cluster import network
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.test_invisible import (
@@ -231,7 +232,7 @@ def test_rules_reach_a_gateway_whose_replica_is_cut_off_from_the_one_that_has_th
 
     Guarantee G9.
     """
-    config = ClusterConfig(workers=2, gateways=2, shards=2, replicas=2)
+    config = SimConfig(workers=2, gateways=2, shards=2, replicas=2)
     world = World(config, seed=1)
     world.run(3_000)
     assert {one.worker for one in world.gateway(1).inspect().attachments} == {"a/w1"}

@@ -9,7 +9,6 @@ from itertools import count
 
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import GatewayEffect, PassOn
 from presence_actors.core.events import ClientSent, GuestConnected
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
@@ -17,6 +16,7 @@ from presence_actors.core.messages import Said
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Broadcast, Identity, Listen
 from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
@@ -32,7 +32,7 @@ class BroadcastWorld(World):
 
     def __init__(self, *, seed: int) -> None:
         super().__init__(
-            ClusterConfig(workers=2, gateways=2, shards=4, knobs=KNOBS),
+            SimConfig(workers=2, gateways=2, shards=4, knobs=KNOBS),
             seed=seed,
             zones=("a", "b"),
         )

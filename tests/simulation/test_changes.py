@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Choose, Forget
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import name_of
@@ -34,7 +33,7 @@ class Office:
     """A cluster with present, absent and invisible users, and a watcher in each zone."""
 
     def __init__(self, *, disks=True, zones=("a",), **options) -> None:
-        config = ClusterConfig(shards=len(SHARDS), knobs=KNOBS, **options)
+        config = SimConfig(shards=len(SHARDS), knobs=KNOBS, **options)
         self.world = world = World(config, seed=1, disks=disks, zones=zones)
         self.notices: list[tuple[str, str]] = []
         world.notified = self.accept

@@ -26,6 +26,7 @@ from presence_actors.core.replica import disk_writer
 from presence_actors.core.vocabulary import Amend, Err, ErrorCode, Intent, Ok
 from presence_actors.lab.sim.cluster import disks
 from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.steering import G, W, arrive, asks, home, in_room, statuses, watch
 
@@ -55,7 +56,7 @@ WRITES = [
 def started(nodes=2, *, seed=1, zones="a", has_disks=True, **options) -> World:
     """Return a ready world with one shard, of which each node has a replica."""
     options = {"replicas": nodes, "webhook": "http://127.0.0.1:1/", **options}
-    config = ClusterConfig(nodes=nodes, shards=1, **options)
+    config = SimConfig(nodes=nodes, shards=1, **options)
     world = World(config, seed=seed, zones=tuple(zones), disks=has_disks)
     world.run(2_500)
     return world

@@ -18,6 +18,7 @@ from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.network import Faults
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
@@ -30,7 +31,7 @@ SAVED_MS = SAVE_INTERVAL_MS + 200
 
 
 def cluster(**options) -> ClusterConfig:
-    return ClusterConfig(**{"shards": 2, "knobs": KNOBS, **options})
+    return SimConfig(**{"shards": 2, "knobs": KNOBS, **options})
 
 
 def started(seed: int = 1, **options) -> World:

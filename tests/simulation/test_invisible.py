@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 import msgspec
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Answer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import NodeName, RequestId, UserId
@@ -32,6 +31,7 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.long_runs import long_cases
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
@@ -168,7 +168,7 @@ def polled(world: World, gateway: str) -> object:
 
 def begin(at: list[str], *, hides: bool = True) -> tuple[Scene, dict[str, Watcher]]:
     """Start two zones with a watcher at each gateway, and a device of ann at each of `at`."""
-    config = ClusterConfig(workers=2, gateways=2, shards=4, replicas=2, knobs=KNOBS)
+    config = SimConfig(workers=2, gateways=2, shards=4, replicas=2, knobs=KNOBS)
     world = World(config, seed=1, zones=("a", "b"))
     world.run(3_000)
     watchers = {name: Watcher(world, name) for name in world.processes if "/g" in name}

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from crdt import Row
 from crdt.hlc import stamp_wall
-from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import (
@@ -40,6 +39,7 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault
@@ -85,7 +85,7 @@ def test_two_replicas_exchange_all_rows_at_first_contact(
     ```
     """
     monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", PART)
-    config = ClusterConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
+    config = SimConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
     world = World(config, seed=1)
     world.cut([W[0], G[0]], [W[1], G[1]])
     world.run(KNOBS.peer_silence_ms + 600)
@@ -207,7 +207,7 @@ def test_rows_in_flight_from_a_retired_zone_do_not_stay(goes: str) -> None:
        row --> a/w1 --(clog)----------------> a/w0     bob does not stay
     ```
     """
-    config = ClusterConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
+    config = SimConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
     world = World(config, seed=1, zones=("a", "b"))
     world.run(2_000)
     watcher = watch(world, [0], users=["bob"])

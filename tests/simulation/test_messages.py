@@ -17,6 +17,7 @@ from presence_actors.core.session.interface import (
 from presence_actors.core.session.typists import typing_message
 from presence_actors.core.vocabulary import Bye, Intent, Listen, Ok, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.client import Client
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 
@@ -27,7 +28,7 @@ KEY = typing_message(ROOM, is_typing=True)
 
 
 def start(*zones: str) -> World:
-    config = ClusterConfig(workers=2, gateways=2, shards=2, knobs=KNOBS)
+    config = SimConfig(workers=2, gateways=2, shards=2, knobs=KNOBS)
     world = World(config, seed=1, zones=zones or ("a", "b"))
     world.run(2_000)
     return world

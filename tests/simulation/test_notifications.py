@@ -10,13 +10,13 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Forget
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
 from presence_actors.core.vocabulary import Bye, Intent, Set
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
@@ -77,7 +77,7 @@ class WebhookWorld(World):
     def __init__(self, *, workers: int = 2, gateways: int = 2, zones: tuple[str, ...] = ()) -> None:
         self.receiver = Receiver()
         knobs = msgspec.structs.replace(KNOBS, webhook_debounce_ms=DEBOUNCE_MS)
-        config = ClusterConfig(
+        config = SimConfig(
             workers=workers,
             gateways=gateways,
             shards=1,

@@ -10,13 +10,13 @@ from typing import Final
 import pytest
 
 from crdt import Origin, VersionVector
-from presence_actors.config import ClusterConfig
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.session.interface import JoinHappened, UpdateHappened
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import fresh_seeds, long_cases
 from tests.simulation import resuming
@@ -424,7 +424,7 @@ def numbers(watcher: Client) -> list[object]:
 @pytest.mark.slow
 def test_a_restarted_gateway_that_still_lacks_a_shard_causes_no_leave_by_its_checksum() -> None:
     """It withholds the entry of Bob, who is on his way back, until it has his intent."""
-    world = World(ClusterConfig(workers=2, gateways=1, shards=2, replicas=1), seed=1)
+    world = World(SimConfig(workers=2, gateways=1, shards=2, replicas=1), seed=1)
     world.run(2_000)
     ours = shard_of(f"default/{ROOM}", shards=2)
     users = {shard_of(f"default/user:u{n}", shards=2) == ours: f"u{n}" for n in range(20)}

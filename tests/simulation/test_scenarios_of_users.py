@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.session.interface import InterruptionHappened
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Bye, Intent, Ok, Quality, Set, Unset, UserStatus
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
@@ -120,7 +120,7 @@ def test_a_pending_invisible_intent_applies_to_a_second_device() -> None:
     g0  ----- the shard of the room   alice (telephone) --joins-->     not seen
     ```
     """
-    config = ClusterConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=KNOBS)
+    config = SimConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=KNOBS)
     world = World(config, seed=1)
     world.run(600)
     shard = shard_of(user_topic("default", "alice"), shards=2)

@@ -7,11 +7,11 @@ from typing import Final
 import msgspec
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.ids import NodeName, Topic
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, in_room, joins, watch
@@ -33,7 +33,7 @@ USERS: Final = [f"user{number}" for number in range(6)]
 
 
 def started(zones: str = "a", *, disks: bool = True, **options) -> World:
-    config = ClusterConfig(**{"workers": 2, "gateways": 2, "shards": 2, "knobs": KNOBS, **options})
+    config = SimConfig(**{"workers": 2, "gateways": 2, "shards": 2, "knobs": KNOBS, **options})
     world = World(config, seed=1, zones=tuple(zones), disks=disks, check_every=100)
     until_ready(world)
     return world

@@ -9,6 +9,7 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import ClearActivity, Hide, Revoke
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Bye, Hello, Identity, Intent, Set, Sub
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 
 pytestmark = pytest.mark.simulation
@@ -128,7 +129,7 @@ RECORDS = {
 
 def work_of_a_visit(store, count, monkeypatch):
     """Return the lines that all servers run while Ann signs in and off, and the others watch."""
-    config = ClusterConfig(workers=2, gateways=2, shards=1)
+    config = SimConfig(workers=2, gateways=2, shards=1)
     world, others = World(config, check_every=10**9), [f"u{number}" for number in range(count)]
     world.run(1_000)
     for other in others:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import SetActivity
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Quality, UserStatus
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
@@ -88,7 +88,7 @@ def test_a_session_that_resumes_while_its_intent_is_unknown_stays_visible() -> N
     g1      alice comes back here             :  no event in the room
     ```
     """
-    world = World(ClusterConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=KNOBS), seed=1)
+    world = World(SimConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=KNOBS), seed=1)
     world.run(600)
     shard = shard_of(user_topic("default", "alice"), shards=2)
     room = next(

@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import (
     Unset,
 )
 from presence_actors.lab.sim.cluster.network import Network
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from tests.long_runs import variants
 from tests.simulation import test_notifications
@@ -184,7 +185,7 @@ def test_a_room_that_is_posted_again_is_kept(world: World) -> None:
 def test_of_two_posts_at_once_one_holds() -> None:
     """The same post wins in all shards, although a worker has restarted and attachments differ."""
     knobs = Knobs()
-    world = World(ClusterConfig(workers=3, gateways=2, shards=8, knobs=knobs), seed=2)
+    world = World(SimConfig(workers=3, gateways=2, shards=8, knobs=knobs), seed=2)
     world.run(3_000)
     world.kill(W[2], restart_after_ms=500)
     world.run(8_000)

@@ -12,6 +12,7 @@ from presence_actors.core.commands import Publish
 from presence_actors.core.events import ClientTurnedAway
 from presence_actors.core.session.interface import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
@@ -39,9 +40,7 @@ USERS = [f"user{number}" for number in range(8)]
 def cluster(*, nodes: bool, webhook: str = "") -> ClusterConfig:
     """Return two workers and two gateways, as nodes or apart."""
     count = 2 if nodes else 0
-    return ClusterConfig(
-        nodes=count, workers=2, gateways=2, shards=2, webhook=webhook, knobs=PATIENT
-    )
+    return SimConfig(nodes=count, workers=2, gateways=2, shards=2, webhook=webhook, knobs=PATIENT)
 
 
 def come_back(world: World, *clients: Client) -> None:
@@ -153,7 +152,7 @@ def in_view(watcher, after):
 
 def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
     """A cursor names replicas of one shard that are older than all those of another."""
-    config = ClusterConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=Knobs())
+    config = SimConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=Knobs())
     world = World(config, seed=1)
     world.kill(W[1], restart_after_ms=2 * config.knobs.drift_ms_max)
     world.run(2 * config.knobs.drift_ms_max + 10_000)
@@ -171,7 +170,7 @@ def test_a_slow_start_of_a_new_cluster_is_not_taken_for_a_restart() -> None:
 @pytest.mark.slow
 @pytest.mark.slow
 def test_workers_that_start_seconds_apart_end_their_waits_together_and_without_a_mark() -> None:
-    config = ClusterConfig(workers=2, gateways=1, shards=2, replicas=1)
+    config = SimConfig(workers=2, gateways=1, shards=2, replicas=1)
     world = World(config, seed=1)
     world.run(1_000)
     arrive(world, "ann", [0])

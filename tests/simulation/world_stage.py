@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from presence_actors.client.events import Event, translate
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import Knobs
 from presence_actors.core.events import DrainCancelled, DrainRequested
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, zone_of
@@ -21,6 +21,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
 from tests.stories.stage import STORY_KNOBS
 
@@ -103,9 +104,7 @@ class WorldStage:
     ) -> None:
         self.knobs, self.lingers_ms = knobs, 0
         self.nodes = nodes
-        config = ClusterConfig(
-            nodes=2 if nodes else 0, workers=2, gateways=2, shards=8, knobs=knobs
-        )
+        config = SimConfig(nodes=2 if nodes else 0, workers=2, gateways=2, shards=8, knobs=knobs)
         self.world = World(config, seed=seed, zones=zones)
         gateways = [self.world.gateway(index, zone) for zone in zones for index in (0, 1)]
         assert self.world.run_until(lambda: all(one.ready for one in gateways), 10_000)

@@ -1,6 +1,6 @@
 """Scenarios in which worker `w0` and gateway `g0` fail together, as a node's process does.
 
-If workers and gateways are apart, the same scenarios describe a machine that runs both.
+If simulated workers and gateways are apart, the same scenarios describe a machine that runs both.
 """
 
 from __future__ import annotations

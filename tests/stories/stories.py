@@ -223,12 +223,12 @@ async def a_restarted_worker_says_unknown(stage: Stage) -> None:
     assert not of_kind(alice, Leave)
 
 
-async def a_gateway_is_killed(stage: Stage, *, may_be_late: bool = False) -> None:
+async def a_gateway_is_killed(stage: Stage) -> None:
     """The gateway's 200 clients reconnect within the grace period, and watchers get no event.
 
     A client reconnects to the other gateway, or to its own if that has restarted in time.
     """
-    await a_crowd_outlives_its_gateway(stage, ["g0"], may_be_late=may_be_late)
+    await a_crowd_outlives_its_gateway(stage, ["g0"], may_be_late=False)
 
 
 async def a_crowd_outlives_its_gateway(

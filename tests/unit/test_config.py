@@ -9,31 +9,26 @@ import pytest
 
 from crdt import CrdtError
 from presence_actors.config import ClusterConfig, Knobs, load_knobs, parse_address
-from presence_actors.errors import ConfigError
+from presence_actors.errors import ConfigError, UsageError
 
 
-def counts_of(config: ClusterConfig) -> tuple[int, int, int, int]:
-    """Return the numbers of nodes, workers, gateways and replicas."""
-    return config.nodes, config.workers, config.gateways, config.replicas
+def counts_of(config: ClusterConfig) -> tuple[int, int]:
+    """Return the numbers of nodes and replicas."""
+    return config.nodes, config.replicas
 
 
 @pytest.mark.parametrize(
     ("given", "counts"),
     [
-        ({}, (2, 2, 2, 2)),
-        ({"nodes": 1}, (1, 1, 1, 1)),
-        ({"nodes": 3}, (3, 3, 3, 2)),
-        ({"nodes": 3, "replicas": 3}, (3, 3, 3, 3)),
-        ({"nodes": 0}, (0, 2, 2, 2)),
-        ({"workers": 2}, (0, 2, 2, 2)),
-        ({"workers": 3}, (0, 3, 2, 2)),
-        ({"gateways": 1}, (0, 2, 1, 2)),
-        ({"workers": 2, "gateways": 2}, (0, 2, 2, 2)),
+        ({}, (2, 2)),
+        ({"nodes": 1}, (1, 1)),
+        ({"nodes": 3}, (3, 2)),
+        ({"nodes": 3, "replicas": 3}, (3, 3)),
     ],
     ids=str,
 )
 def test_the_counts_are_derived_and_survive_every_copy(
-    given: dict[str, Any], counts: tuple[int, int, int, int]
+    given: dict[str, Any], counts: tuple[int, int]
 ) -> None:
     """The state file uses JSON, and Ray and `ClusterProcess` use pickle."""
     config = ClusterConfig(**given).check()
@@ -44,20 +39,15 @@ def test_the_counts_are_derived_and_survive_every_copy(
     assert counts_of(msgspec.structs.replace(config, port=5000)) == counts
 
 
-def test_replacing_a_count_of_workers_or_gateways_sets_them_apart() -> None:
-    """The other count stays."""
-    nodes = ClusterConfig(nodes=3)
-    assert counts_of(msgspec.structs.replace(nodes, workers=4)) == (0, 4, 3, 2)
-    assert counts_of(msgspec.structs.replace(nodes, gateways=1)) == (0, 3, 1, 2)
-    assert counts_of(msgspec.structs.replace(nodes, workers=2, gateways=2)) == (0, 2, 2, 2)
+@pytest.mark.parametrize("name", ["workers", "gateways"])
+def test_a_count_of_separate_processes_is_refused_with_the_step(name: str) -> None:
+    with pytest.raises(UsageError, match=f"{name} is gone.*CHANGELOG.md#run-nodes"):
+        ClusterConfig(**{name: 2})
 
 
 def test_impossible_counts_of_nodes_are_refused() -> None:
-    """Each error names `nodes`, because the user gave no count of workers."""
-    with pytest.raises(ConfigError, match=r"nodes = 3.*cannot be combined"):
-        ClusterConfig(nodes=3, workers=2)
-    with pytest.raises(ConfigError, match=r"nodes = -1.*at least 1"):
-        ClusterConfig(nodes=-1).check()
+    with pytest.raises(ConfigError, match=r"nodes = 0.*at least 1"):
+        ClusterConfig(nodes=0).check()
     with pytest.raises(ConfigError, match="at most nodes = 1"):
         ClusterConfig(nodes=1, replicas=2).check()
 

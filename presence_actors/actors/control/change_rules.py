@@ -8,10 +8,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import permutations
 from typing import Final
 
-from presence_actors.actors.directory import Directory, Inspection
+from presence_actors.actors.directory import Description, Directory, Inspection, actor_of, seat_of
 from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, command_for
 from presence_actors.actors.settings import Settings
-from presence_actors.config import ClusterConfig, parse_address
+from presence_actors.config import ONE_FORM_STEP, ClusterConfig, parse_address
 from presence_actors.core.ids import zone_of
 from presence_actors.errors import UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
@@ -24,6 +24,7 @@ __all__ = [
     "require_coexistence",
     "require_meant_to_close",
     "require_no_split",
+    "require_nodes",
     "require_same_tokens",
     "require_stand_ins",
     "require_upgradable",
@@ -88,6 +89,22 @@ def require_upgradable(in_use: Iterable[Settings]) -> None:
                 remedy=f"upgrade it to 0.5.0 first, or stop it with: {command_for(zone, 'down')}, "
                 "and start this release on the same data; see CHANGELOG.md#come-from-050",
             )
+
+
+def require_nodes(running: ClusterConfig, described: Iterable[Description]) -> None:
+    """Check that a cluster of 0.5.0 has no separate workers and gateways, and is to get none.
+
+    Raises:
+        UsageError: It has, perhaps because its change to nodes is not complete.
+    """
+    if not running.nodes or any(one.actor != actor_of(seat_of(one.name)) for one in described):
+        zone = running.zone
+        raise UsageError(
+            f"cluster {zone} has separate workers and gateways, and this release runs only nodes",
+            remedy=f"first run with 0.5.0: {command_for(zone, 'scale --nodes N')}, or stop it "
+            f"with: {command_for(zone, 'down')}, and start this release on the same data; "
+            f"{ONE_FORM_STEP}",
+        )
 
 
 def require_choices(
@@ -213,22 +230,16 @@ def require_same_tokens(running: Sequence[Settings], wanted: Settings) -> None:
 
 
 def require_stand_ins(directory: Directory, wanted: ClusterConfig) -> None:
-    """Check that a second gateway and a second worker can serve while a process restarts.
+    """Check that a second node can serve while one restarts.
 
     Raises:
-        UsageError: The cluster has only one of either, and is not to get a second.
+        UsageError: The cluster has only one, and is not to get a second.
     """
-    counts = {
-        "gateway": max(len(directory.gateways), wanted.gateways),
-        "worker": max(len(directory.workers), wanted.workers),
-    }
-    for role, count in counts.items():
-        if count == 1:
-            option = "--nodes" if wanted.nodes else f"--{role}s"
-            raise UsageError(
-                f"cluster {wanted.zone} has one {role}, so users would notice its restart",
-                remedy=f"add a second with: {command_for(wanted.zone, f'scale {option} 2')}",
-            )
+    if max(len(directory.gateways), wanted.nodes) == 1:
+        raise UsageError(
+            f"cluster {wanted.zone} has one node, so users would notice its restart",
+            remedy=f"add a second with: {command_for(wanted.zone, 'scale --nodes 2')}",
+        )
 
 
 def require_no_split(

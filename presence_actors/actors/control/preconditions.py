@@ -105,13 +105,13 @@ def own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Director
 
 
 def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
-    for index in range(config.gateways if config.port else 0):
+    for index in range(config.nodes if config.port else 0):
         yield "port", config.host, config.port + index
     if config.pool_port:
         yield "port", config.host, config.pool_port
     # A link host other than loopback may be on another machine, so only the workers can check it.
     if config.link_port and is_loopback(config.link_host):
-        for index in range(config.workers):
+        for index in range(config.nodes):
             yield "link_port", config.link_host, config.link_port + index
 
 

@@ -22,7 +22,6 @@ from presence_actors.actors.directory import (
     LeaseAnswer,
     Machine,
     Seat,
-    actors_of,
 )
 from presence_actors.actors.settings import Settings
 from presence_actors.core.ids import NodeName
@@ -82,7 +81,7 @@ class Reconciler:
     def __init__(self, settings: Settings, supervision: Supervision, *, is_ordered: bool) -> None:
         self._settings = settings
         self._supervision = supervision
-        self._wanted = [_actor(name, seats) for name, seats in actors_of(settings.config).items()]
+        self._wanted = [_actor(name, seats) for name, seats in supervision.wanted.items()]
         #: Cleared once the cluster is as wanted.
         self._is_ordered = is_ordered
         #: An actor that is to run on another machine. Cleared when the actor stops.
@@ -102,7 +101,7 @@ class Reconciler:
         """Whether the cluster may differ from the wanted one, so that `plan` has work."""
         if self._is_ordered or self._move or self._supervision.change or self._ending():
             return True
-        return self._supervision.actors != actors_of(self._settings.config) or any(
+        return self._supervision.actors != self._supervision.wanted or any(
             one.generation != self._settings.generation for one in self._supervision.describe()
         )
 

@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.config import ClusterConfig
-from presence_actors.errors import ConfigError, UsageError
+from presence_actors.errors import ConfigError
 
 __all__ = ["resized", "sized_for"]
 
@@ -16,38 +16,18 @@ _NODES_MIN: Final = 2
 
 
 def resized(
-    config: ClusterConfig,
-    *,
-    nodes: int | None = None,
-    workers: int | None = None,
-    gateways: int | None = None,
-    replicas: int | None = None,
+    config: ClusterConfig, *, nodes: int | None = None, replicas: int | None = None
 ) -> ClusterConfig:
     """Return a configuration with other counts, as in `Cluster.scale`.
 
     Raises:
-        PresenceError: The counts are invalid.
+        ConfigError: The counts are invalid.
     """
-    if nodes is None and workers is None and gateways is None:
-        nodes, workers, gateways = config.nodes, config.workers, config.gateways
-    elif nodes is None:
-        nodes = 0
-        workers = config.workers if workers is None else workers
-        gateways = config.gateways if gateways is None else gateways
-    elif workers is not None or gateways is not None:
-        raise UsageError(
-            "--nodes cannot be combined with --workers or --gateways",
-            remedy="give --nodes for processes with both roles, or the others for separate ones",
-        )
-    elif nodes < 1:
-        raise ConfigError("nodes", nodes, "must be at least 1")
-    else:
-        workers = gateways = nodes
+    nodes = config.nodes if nodes is None else nodes
     if replicas is None:
-        is_default = config.replicas == min(config.workers, _REPLICAS)
-        replicas = min(workers, _REPLICAS) if is_default else config.replicas
-    counts = {"nodes": nodes, "workers": workers, "gateways": gateways, "replicas": replicas}
-    return msgspec.structs.replace(config, **counts).check()
+        is_default = config.replicas == min(config.nodes, _REPLICAS)
+        replicas = min(nodes, _REPLICAS) if is_default else config.replicas
+    return msgspec.structs.replace(config, nodes=nodes, replicas=replicas).check()
 
 
 def sized_for(config: ClusterConfig, machines: int) -> ClusterConfig:

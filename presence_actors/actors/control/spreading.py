@@ -185,7 +185,7 @@ def sound_machines(
 
 
 def _by_kind(described: Sequence[Description]) -> tuple[list[Description], list[Description]]:
-    """Return one seat for each actor: the workers, and the gateways that run apart."""
+    """Return one seat for each actor: the workers, and in the simulator also lone gateways."""
     workers = [one for one in described if one.role == "worker"]
     nodes = {one.actor for one in workers}
     return workers, [one for one in described if one.actor not in nodes]

@@ -26,7 +26,6 @@ from presence_actors.actors.directory import (
     actor_of,
     actors_of,
     seats_in,
-    seats_of,
     url_for_clients,
 )
 from presence_actors.actors.settings import Settings
@@ -78,16 +77,25 @@ class Supervision:
         config: The wanted configuration.
         started: When this incarnation of the supervisor started.
         is_sealed: As in `BackupState`, until a directory says otherwise.
+        wanted: The seats of each wanted actor, if these are not the nodes of `config`.
     """
 
-    def __init__(self, config: ClusterConfig, *, started: Instant, is_sealed: bool = False) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        *,
+        started: Instant,
+        is_sealed: bool = False,
+        wanted: Mapping[str, list[Seat]] | None = None,
+    ) -> None:
         self._config = config
+        self.wanted = wanted or actors_of(config)
         self._started = started
         self._directory = Directory(backups=BackupState(is_sealed=is_sealed))
         #: {name: latest description}. Kept while an actor is unresponsive, since it will restart.
         self._described: dict[NodeName, Description] = {}
         #: {actor that exists or is to be created: its seats}.
-        self._actors = actors_of(config)
+        self._actors = dict(self.wanted)
         #: The actors that this supervisor found when it started, and has not stopped.
         self.adopted: set[str] = set()
         #: {seat: when an actor may be started there again}.
@@ -125,7 +133,7 @@ class Supervision:
             return self._wish
         if layout is not None:
             return Wish(list(layout.hosts), layout.replicas, config.shards, layout.resting)
-        workers = [seat.node_name for seat in seats_of(config) if seat.role == "worker"]
+        workers = [name for name, seat in _by_name(self.wanted).items() if seat.role == "worker"]
         return Wish(workers, config.replicas, config.shards)
 
     @property
@@ -140,9 +148,7 @@ class Supervision:
 
     @property
     def _seats(self) -> dict[NodeName, Seat]:
-        seats = [seat for seats in self._actors.values() for seat in seats]
-        seats.sort(key=lambda seat: (seat.role != "worker", seat.index))
-        return {seat.node_name: seat for seat in seats}
+        return _by_name(self._actors)
 
     def adopt(self, names: Iterable[str]) -> None:
         """Supervise the actors that exist instead of the wanted ones, if there are any."""
@@ -151,7 +157,7 @@ class Supervision:
 
     def add(self, name: str) -> None:
         """Supervise a wanted actor."""
-        self._actors[name] = actors_of(self._config)[name]
+        self._actors[name] = self.wanted[name]
 
     def remove(self, name: str) -> None:
         """Forget an actor that has ended. The directory keeps its seats if they are wanted."""
@@ -235,7 +241,7 @@ class Supervision:
             link_address=None,
             url=None,
             trouble=reason,
-            actor=actor_of(self._config, seat),
+            actor=actor_of(seat),
             generation=generation,
         )
 
@@ -543,7 +549,7 @@ class Supervision:
 
     def _kept_seats(self) -> dict[NodeName, Seat]:
         """Return the wanted seats, and after them the others that still have an actor."""
-        return {seat.node_name: seat for seat in seats_of(self._config)} | self._seats
+        return _by_name(self.wanted) | self._seats
 
     def _workers(self, listening: list[Description], layout: Layout) -> tuple[WorkerEntry, ...]:
         """Return an entry for every worker that the layout needs, and for others that have run.
@@ -628,6 +634,13 @@ class Supervision:
             for name, seat in self._seats.items()
             if seat.role == role and name in self._described
         ]
+
+
+def _by_name(actors: Mapping[str, list[Seat]]) -> dict[NodeName, Seat]:
+    """Return the seats of these actors: workers first, and then by index."""
+    seats = [seat for seats in actors.values() for seat in seats]
+    seats.sort(key=lambda seat: (seat.role != "worker", seat.index))
+    return {seat.node_name: seat for seat in seats}
 
 
 def _renamed(machines: dict[_Key, str], old: str, new: str) -> dict[_Key, str]:

@@ -297,9 +297,10 @@ class _Rules:
         else:
             cause = f"its process hangs; {_to_restart(reading.machine, reading.process_id)}"
         seats = [seat_of(name).actor_name for name in names]
-        hosted = "" if seats == [process] else f" for {listed(seats)}"
         return Trouble(
-            TroubleKind.PROCESS_SILENT, process, f"{process} does not answer{hosted}: {cause}"
+            TroubleKind.PROCESS_SILENT,
+            process,
+            f"{process} does not answer for {listed(seats)}: {cause}",
         )
 
     def clocks(self) -> Iterator[Trouble]:
@@ -431,8 +432,7 @@ class _Rules:
 
     def _refusals_at(self, signals: Signals) -> Iterator[str]:
         recent, count = signals.recent, sum(not is_worker(name) for name in self._survey.seats)
-        option = "--nodes" if self._survey.nodes else "--gateways"
-        add = f"add a gateway with: {self._command(f'scale {option} {count + 1}')}"
+        add = f"add a gateway with: {self._command(f'scale --nodes {count + 1}')}"
         if recent.get("accept_failed"):
             yield (
                 "refuses clients, because it has run out of file descriptors; raise the limit "

@@ -190,7 +190,7 @@ class HealthMonitor:
             if zone.zone not in directory.retired:
                 self._log_silence("Zone", zone.zone, is_silent=zone.silent)
         # The worker of a node has the same clock and machine as its gateway.
-        if is_worker(self._name) or not self._config.nodes:
+        if is_worker(self._name):
             linked = {NodeName(link.name): link.node for link in self._links() if link.open}
             await asyncio.gather(*map(self._read_clock, self._take_turn(linked)))
             self._log_machines(directory, linked)

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.directory import Directory, Inspection, seat_of
+from presence_actors.actors.directory import Directory, Inspection, actor_of, seat_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
@@ -33,12 +33,12 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
     directory: Directory
     #: Each seat's inspection, workers first; None if the seat did not answer.
     seats: dict[NodeName, Inspection | None]
-    #: Whether each worker shares its process with a gateway.
-    nodes: bool
     drift_ms_max: int
     unreachable_after_ms: int
     #: Set by a command: how far its own clock is ahead of the source's.
     command_offset_ms: int | None = None
+    #: The commands of 0.5.0 need this field to watch an upgrade.
+    nodes: bool = True
 
     @property
     def zone(self) -> str:
@@ -55,11 +55,7 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
 
     def process_of(self, name: NodeName) -> str:
         """Return the name of the Ray actor that hosts a seat."""
-        seat = seat_of(name)
-        # Nodes and separate seats run side by side while a cluster changes its form.
-        if (inspection := self.seats.get(name)) is not None and inspection.description.actor:
-            return inspection.description.actor
-        return f"node-{seat.index}" if self.nodes else seat.actor_name
+        return actor_of(seat_of(name))
 
     def processes(self) -> dict[str, list[NodeName]]:
         """Return the seats of each Ray actor by its name."""
@@ -83,7 +79,6 @@ def survey_of(
         wall=wall,
         directory=directory,
         seats={name: seats[name] for name in in_order(seats)},
-        nodes=bool(config.nodes),
         drift_ms_max=config.knobs.drift_ms_max,
         unreachable_after_ms=config.knobs.unreachable_after_ms,
     )

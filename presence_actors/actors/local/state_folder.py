@@ -104,7 +104,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         if self.is_external:
             return []
         host = bracketed(local_host(self.config.host))
-        ports = range(self.config.port, self.config.port + self.config.gateways)
+        ports = range(self.config.port, self.config.port + self.config.nodes)
         return [f"ws://{host}:{port}" for port in ports]
 
 
@@ -427,7 +427,7 @@ def _listens(state: ClusterState, host: str, port: int) -> bool:
     if config.link_host not in (host, "node"):
         return False
     if config.link_port:
-        return config.link_port <= port < config.link_port + config.workers
+        return config.link_port <= port < config.link_port + config.nodes
     if state.local_ray is None:
         return False
     for process in local_ray.processes_of(state.local_ray):

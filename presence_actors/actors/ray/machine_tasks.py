@@ -110,7 +110,7 @@ def collect_files(
     Raises:
         UsageError: A file cannot be moved. It stays where it is.
     """
-    used, idle = machines[: config.workers], [*machines[config.workers :], *unwanted]
+    used, idle = machines[: config.nodes], [*machines[config.nodes :], *unwanted]
     if not (used and idle):
         return
     try:

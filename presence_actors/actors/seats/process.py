@@ -159,9 +159,9 @@ class SeatRuntime:
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
         #: The links to other zones that the machine has requested.
         self._remote = Dial({})
-        #: {name: the other seat of this node}; empty if workers and gateways are apart.
+        #: {name: the other seat of this node}.
         self._paired: dict[str, SeatRuntime] = {}
-        self._actor = actor_of(config, seat)
+        self._actor = actor_of(seat)
         self._directory = Directory()
         self._link_address: tuple[str, int] | None = None
         self._url: str | None = None

@@ -43,7 +43,6 @@ from presence_actors.actors.local.state_folder import command_for
 from presence_actors.actors.release import is_temporary
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
-from presence_actors.core.shared.placement import gateway_beside
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import bypass_proxy
@@ -163,9 +162,6 @@ def _layout(survey: Survey) -> Iterator[Check]:
     lease, layout = directory.roster.leases[-1], directory.layout
     places = {name_of(worker): at for worker, at in lease.voters.items()}
     machines = len({*places.values()})
-    alone = sorted(
-        name for name, at in places.items() if directory.machine_of(gateway_beside(name)) != at
-    )
     if len({*places.values(), *directory.roster.running.values()}) == 1:
         return
     racks = {at: directory.racks.get(at, "") for at in sorted({*places.values()})}
@@ -180,11 +176,6 @@ def _layout(survey: Survey) -> Iterator[Check]:
         )
     elif layout.replicas == 1:
         text = "a lost machine takes the only replica of its shards; scale to 2 replicas"
-    elif alone:
-        text = (
-            f"no gateway of the same number runs beside {listed(alone)}: if that machine is Ray's "
-            "head and is lost, the marks stay; run nodes, or a gateway for each worker"
-        )
     else:
         text = f"any one of {machines} machines may be lost; the lease is {seconds(lease.ms)}"
         if not verdict.warning:

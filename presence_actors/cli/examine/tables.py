@@ -35,8 +35,7 @@ def _counted(count: int, noun: str) -> str:
 def tables_of(survey: Survey) -> Iterator[Table]:
     """Yield tables of workers, gateways, storage and links, and those that only some zones have."""
     inspections, retired = survey.by_long_name(), survey.directory.retired
-    if survey.nodes:
-        yield _nodes(survey)
+    yield _nodes(survey)
     yield _workers(inspections)
     yield _gateways(inspections)
     metrics = _metrics(inspections)

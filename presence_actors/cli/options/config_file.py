@@ -13,7 +13,14 @@ from presence_actors.cli.options.table import BY_NAME, OFF, OPTIONS
 from presence_actors.cli.options.toml_file import Entry, KeyPath, plain_name, read_entries
 from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located
 from presence_actors.cli.quantities import span_text
-from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
+from presence_actors.config import (
+    AbuseLimits,
+    ClusterConfig,
+    Knobs,
+    knob_spellings,
+    parse_duration,
+    refuse_separate,
+)
 from presence_actors.errors import ConfigError, UsageError
 
 CONFIG_VARIABLE: Final = "PRESENCE_CONFIG"
@@ -62,11 +69,6 @@ def read_config_file(path: Path) -> Values:
         # An empty text, as from a template, leaves the default.
         if value != "":
             values[key] = Value(value, where)
-    if "nodes" in values and values.keys() & {"workers", "gateways"}:
-        raise UsageError(
-            f"{values['nodes'].where}: nodes cannot be combined with workers or gateways",
-            remedy="give nodes for processes with both roles, or the others for separate ones",
-        )
     if (every := values.pop(_ALL_LIMITS, None)) is not None:
         return dict.fromkeys(find_keys("", "limits"), every) | values
     return values
@@ -100,6 +102,7 @@ def find_keys(flag: str, name: str) -> list[str]:
     known = singles | groups
     del known["all"]
     if plain not in known:
+        refuse_separate([plain])
         remedy = _suggestion(plain, known)
         raise ConfigError(flag, name, f"is not an option, a setting or a limit; {remedy}")
     return known[plain]
@@ -143,6 +146,7 @@ def _key_of(key_path: KeyPath) -> str:
     for known, key in _NAMES[prefix].items():
         if known.replace("_", "") == name.replace("_", ""):
             return key
+    refuse_separate([name])
     if prefix and not rest:
         remedy = f"write a line [{_TABLES[prefix][0]}], and name = value in the lines below it"
     elif (home := next((home for home in _NAMES if parts[-1] in _NAMES[home]), None)) is None:

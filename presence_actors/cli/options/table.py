@@ -263,8 +263,6 @@ ADDRESS: Final = Option(
 
 OPTIONS: Final = (
     _count("nodes", "Number of processes that each serve clients and store replicas; default 2."),
-    _count("workers", "Instead of nodes: number of processes that only store replicas; default 2."),
-    _count("gateways", "Instead of nodes: number of processes that only serve clients; default 2."),
     _count(
         "nodes_per_machine",
         "Instead of nodes: run this many on each machine, behind the port below --port.",

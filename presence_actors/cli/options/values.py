@@ -37,10 +37,9 @@ _TOKEN_KEYS: Final = ("jwt_key_file", "jwt_public_keys", "idp_jwks", "idp_key_fi
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
 _TIMES_VARIABLE: Final = "PRESENCE_TIMES"
 _ACCESS: Final = ("open", "closed")
-_APART: Final = ("workers", "gateways")
 #: The options that `Settings` has a field for.
 _STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
-_SIZES: Final = ("nodes", "workers", "gateways", "replicas")
+_SIZES: Final = ("nodes", "replicas")
 _POOL: Final = "nodes_per_machine"
 _RELEASE: Final = "release"
 
@@ -107,8 +106,7 @@ def field_of(settings: object, option: Option) -> Any:  # noqa: ANN401  # by its
 def values_of(settings: "Settings") -> Values:
     """Return the values that give these settings, without the options for secrets."""
     config = settings.config
-    implied: tuple[str, ...] = _APART if config.nodes else ("nodes",)
-    implied += ("nodes",) if config.nodes_per_machine else (_POOL,)
+    implied: tuple[str, ...] = ("nodes",) if config.nodes_per_machine else (_POOL,)
     implied += () if config.is_undecided else ("closed",)
     values = {
         option.name: Value(field_of(settings, option))
@@ -132,9 +130,7 @@ def overlaid(lower: Values, upper: Values) -> Values:
     replaced = {
         *(_ACCESS if upper.keys() & _ACCESS or "dev" in chosen else ()),
         *(("dev",) if chosen & {*_TOKEN_KEYS} else ()),
-        *(_APART if "nodes" in upper else ()),
-        *(("nodes",) if upper.keys() & _APART else ()),
-        *(("nodes", *_APART) if upper.get(_POOL, Value(0)).value else ()),
+        *(("nodes",) if upper.get(_POOL, Value(0)).value else ()),
     }
     return {key: value for key, value in lower.items() if key not in replaced} | upper
 
@@ -280,19 +276,7 @@ def located(where: str, error: ConfigError | UsageError) -> ConfigError | UsageE
 
 
 def _config_of(values: Mapping[str, Any]) -> ClusterConfig:
-    """Build the configuration, unchecked.
-
-    Raises:
-        UsageError: The options ask for both nodes and separate processes.
-        ConfigError: `nodes` is 0, which `ClusterConfig` would read as separate processes.
-    """
-    if "nodes" in values and values.keys() & _APART:
-        raise UsageError(
-            "--nodes cannot be combined with --workers or --gateways",
-            remedy="give --nodes for processes with both roles, or the others for separate ones",
-        )
-    if values.get("nodes") == 0:
-        raise ConfigError("nodes", 0, "must be at least 1")
+    """Build the configuration, unchecked."""
 
     def fields(*parent: str) -> dict[str, Any]:
         return {
@@ -370,10 +354,9 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
     if fixed := fixed_difference(running.config, config):
         remedy = f"{fixed}: first run {command_for(config.zone, 'down')}"
     elif all(one.key in _SIZES for one in found):
-        sizes = ("nodes",) if config.nodes else ("workers", "gateways")
-        if resized(running.config, **{one: getattr(config, one) for one in sizes}) != config:
-            sizes = (*sizes, "replicas")
-        flags = " ".join(f"--{name} {getattr(config, name)}" for name in sizes)
+        flags = f"--nodes {config.nodes}"
+        if resized(running.config, nodes=config.nodes) != config:
+            flags += f" --replicas {config.replicas}"
         remedy = f"apply that with: {command_for(config.zone, f'scale {flags}')}"
     else:
         words = ["restart", "--rolling", *_flags(found, running, requested, given)]

@@ -1,13 +1,12 @@
 """`presence deploy | scale | restart | drain | drain-zone | retire-zone`: change a cluster."""
 
-import dataclasses
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.options.flags import with_cluster_options
-from presence_actors.cli.options.values import GivenOptions, Value, differences
+from presence_actors.cli.options.values import GivenOptions, differences
 from presence_actors.cli.output import report_unreached, say, stages, warn
 from presence_actors.cli.quantities import parse_span
 from presence_actors.cli.run.configuration import print_warnings
@@ -45,7 +44,7 @@ def deploy(given: GivenOptions, *, timeout: Timeout = "10m") -> None:
     from presence_actors.actors import deployment
 
     def changed(running: "Settings") -> "Settings | None":
-        wanted = _wanted(given, running)
+        wanted = given.applied_to(running)
         return wanted if differences(running, wanted) else None
 
     requested, timeout_s = given.settings(), parse_span("--timeout", timeout) / 1_000
@@ -73,34 +72,23 @@ def deploy(given: GivenOptions, *, timeout: Timeout = "10m") -> None:
 def scale(  # each is an option
     *,
     nodes: Annotated[int | None, typer.Option(help="Number of nodes.")] = None,
-    workers: Annotated[int | None, typer.Option(help="Number of workers, set apart.")] = None,
-    gateways: Annotated[int | None, typer.Option(help="Number of gateways, set apart.")] = None,
     replicas: Annotated[int | None, typer.Option(help="Number of replicas per shard.")] = None,
     over: Over = "10s",
     wait: Wait = True,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Add or remove processes while the cluster runs, without presence events.
+    """Add or remove nodes while the cluster runs, without presence events.
 
     Counts that are not given stay as they are.
     """
-    if nodes is workers is gateways is replicas is None:
-        raise UsageError(
-            "no size is given", remedy="add --nodes, --workers, --gateways or --replicas"
-        )
+    if nodes is replicas is None:
+        raise UsageError("no size is given", remedy="add --nodes or --replicas")
     over_ms = parse_span("--over", over)
     cluster = attach(zone, address)
     running = cluster.settings()
     with stages("Checking"):
-        cluster.scale(
-            nodes=nodes,
-            workers=workers,
-            gateways=gateways,
-            replicas=replicas,
-            over_ms=over_ms,
-            wait=False,
-        )
+        cluster.scale(nodes=nodes, replicas=replicas, over_ms=over_ms, wait=False)
     _follow(cluster, running, wait=wait)
 
 
@@ -132,18 +120,11 @@ def restart(
     over_ms = parse_span("--over", over)
     cluster = attach(given.zone, given.address)
     running = cluster.settings_to_restart()
-    wanted = _wanted(given, running)
+    wanted = given.applied_to(running)
     with given.located_errors(), stages("Checking"):
         print_warnings(given, wanted)
         cluster.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
     _follow(cluster, running, wait=wait)
-
-
-def _wanted(given: GivenOptions, running: "Settings") -> "Settings":
-    if given.values.keys() & {"workers", "gateways"} and "nodes" not in given.values:
-        counts = {name: Value(getattr(running.config, name)) for name in ("workers", "gateways")}
-        given = dataclasses.replace(given, values=counts | given.values)
-    return given.applied_to(running)
 
 
 def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:

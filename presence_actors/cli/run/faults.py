@@ -118,7 +118,7 @@ def cut_zones(
     _require_faults(source)
     theirs = _require_faults(target)
     cluster = attach(source, None)
-    report_unreached(cluster.cut_zone(target, theirs.config.workers))
+    report_unreached(cluster.cut_zone(target, theirs.config.nodes))
     say(f"zones {source} and {target} are partitioned; reconnect them with: presence heal")
 
 

@@ -24,7 +24,7 @@ def register(app: typer.Typer) -> None:
     app.command()(demo)
 
 
-def demo(  # noqa: PLR0913  # one for each option
+def demo(  # one for each option
     *,
     duration: Annotated[
         str | None, typer.Option("--for", help="Duration, such as 20s. Default: until Ctrl-C.")
@@ -46,9 +46,6 @@ def demo(  # noqa: PLR0913  # one for each option
     opens: Annotated[
         bool, typer.Option("--open/--no-open", help="On a desktop, open the page in a browser.")
     ] = True,
-    apart: Annotated[
-        bool, typer.Option("--apart", help="Run workers and gateways apart instead of as nodes.")
-    ] = False,
 ) -> None:
     """Start two zones with simulated users, and a page on which you can cut them apart."""
     for_s: float | None = None
@@ -70,7 +67,6 @@ def demo(  # noqa: PLR0913  # one for each option
         seed=secrets.randbelow(_SEEDS) if seed is None else seed,
         table=table and sys.stdout.isatty(),
         drama=drama,
-        apart=apart,
         opens=opens and has_desktop and sys.stdout.isatty(),
     )
     # The console keeps the real stdout, and other output is discarded. Otherwise Ray would print

@@ -94,8 +94,6 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     table: bool
     #: Whether to partition and heal the zones, then kill a gateway.
     drama: bool
-    #: Whether workers and gateways are separate processes instead of nodes.
-    apart: bool = False
     #: Whether to open the page in a browser.
     opens: bool = False
 
@@ -149,7 +147,6 @@ def _start(
             port=plan.port,
             knobs=KNOBS,
             origins=site.origins,
-            apart=plan.apart,
             progress=progress,
         )
         return running.enter_context(zones)

@@ -76,16 +76,16 @@ class Zones:
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
         #: The gateway that the demo kills: the last one of the first zone.
-        self._victim = Seat(first.config.zone, "gateway", first.config.gateways - 1)
+        self._victim = Seat(first.config.zone, "gateway", first.config.nodes - 1)
         #: The name of its process.
-        self.victim = actor_of(first.config, self._victim)
+        self.victim = actor_of(self._victim)
 
     @property
     def victim_with_seats(self) -> str:
-        """The name of the process that `kill_gateway` kills, with both seats if it is a node."""
+        """The name of the process that `kill_gateway` kills, with its seats."""
         actor = self.victim
         names = [seat.actor_name for seat in actors_of(self._first.config)[actor]]
-        return actor if names == [actor] else f"{actor} ({' and '.join(names)})"
+        return f"{actor} ({' and '.join(names)})"
 
     def kill_gateway(self) -> None:
         """Kill a gateway's process with SIGKILL. Ray restarts it."""
@@ -94,7 +94,7 @@ class Zones:
     def cut(self) -> None:
         """Silently partition the first zone from the others."""
         for other in self._others:
-            self._first.cut_zone(other.config.zone, other.config.workers, is_scripted=True)
+            self._first.cut_zone(other.config.zone, other.config.nodes, is_scripted=True)
 
     def heal(self) -> None:
         """Undo `cut`. A fault that the user has injected meanwhile stays."""
@@ -127,7 +127,6 @@ def running_zones(
     port: int,
     knobs: Knobs,
     origins: Sequence[str],
-    apart: bool = False,
     progress: Callable[[str], None],
 ) -> Iterator[Zones]:
     """Start the zones one after another. On exit, stop them and restore their state folders.
@@ -138,7 +137,6 @@ def running_zones(
         port: The port of the first gateway; the others use the following ports.
         knobs: The settings of all zones.
         origins: The origins of the pages that may connect.
-        apart: Whether workers and gateways are separate processes instead of nodes.
         progress: Called with the stage being waited for. If it raises, the start is aborted.
 
     Raises:
@@ -148,7 +146,7 @@ def running_zones(
     # Simulated users must not mix with the records of a real cluster of the same name.
     config_of = partial(
         ClusterConfig,
-        nodes=0 if apart else GATEWAYS,
+        nodes=GATEWAYS,
         shards=_SHARDS,
         dev=True,
         faults=True,
@@ -167,7 +165,7 @@ def running_zones(
             progress(f"zone {names[1 + len(others)]}")
 
         for name in names[1:]:
-            port += first.config.gateways
+            port += first.config.nodes
             config = config_of(zone=name, port=port, join=first.link_addresses, logs=logs[name])
             others += started.enter_context(
                 running_in_children(
@@ -208,9 +206,9 @@ def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | Non
     faults = (fault for one in inspections.values() if one is not None for fault in one.faults)
     ends = (sorted(map(zone_of, (one.source, one.target))) for one in faults if one.kind == "cut")
     return ZoneSummary(
-        workers=config.workers,
+        workers=config.nodes,
         workers_up=len(workers),
-        gateways=config.gateways,
+        gateways=config.nodes,
         gateways_up=sum(view.ready for view in gateways),
         replicas=config.shards * config.replicas,
         replicas_ready=sum(replica.ready for view in workers for replica in view.replicas),

@@ -27,6 +27,7 @@ from presence_actors.lab.experiments.schedule import (
     site_name,
     user_name,
 )
+from presence_actors.lab.sim.cluster.shape import SimConfig
 
 __all__ = [
     "Recorder",
@@ -68,7 +69,7 @@ def cluster_config(layout: Layout, knobs: Knobs, zone: str = "a") -> ClusterConf
     if layout.form is Form.MACHINES:
         return ClusterConfig(zone=zone, nodes=count, replicas=min(2, count), knobs=knobs)
     if layout.form is Form.GATEWAYS:
-        return ClusterConfig(zone=zone, workers=count, gateways=count, replicas=count, knobs=knobs)
+        return SimConfig(zone=zone, workers=count, gateways=count, replicas=count, knobs=knobs)
     return ClusterConfig(zone=zone, nodes=count, replicas=count, knobs=knobs)
 
 

@@ -13,9 +13,10 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName
 from presence_actors.lab.fault_language import Line
+from presence_actors.lab.sim.cluster.shape import SimConfig
 
 __all__ = [
     "COLUMNS",
@@ -262,12 +263,12 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     #: The faults of the scenario `promise`, which has no `faults`.
     schedule: list[Line] = []
 
-    def config(self, *, has_webhook: bool = False) -> ClusterConfig:
+    def config(self, *, has_webhook: bool = False) -> SimConfig:
         """Return the cluster configuration of one zone."""
         knobs, app = self.knobs, self.app
         if app is not None:
             knobs = msgspec.structs.replace(knobs, webhook_debounce_ms=app.debounce_ms)
-        return ClusterConfig(
+        return SimConfig(
             zone=self.zones[0],
             nodes=self.workers if self.nodes else 0,
             workers=self.workers,

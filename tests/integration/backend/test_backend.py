@@ -246,7 +246,7 @@ assert not child or os.wait()[1] == 0
 
 def test_threads_and_a_forked_child_share_one_backend():
     async def story():
-        async with QuickZone(gateways=1) as cluster:
+        async with QuickZone(nodes=1) as cluster:
             command = [sys.executable, "-W", "error", "-c", FORKING, cluster.urls[0]]
             return await call(subprocess.run, command, cwd=ROOT, capture_output=True, timeout=60)
 

@@ -75,7 +75,7 @@ async def test_a_call_whose_answer_is_lost_undoes_nothing_later(kind, ahead_s, m
 
 
 async def test_a_duration_counts_from_the_first_attempt_and_a_bad_time_is_named():
-    async with QuickZone(gateways=1) as cluster, aiohttp.ClientSession() as http:
+    async with QuickZone(nodes=1) as cluster, aiohttp.ClientSession() as http:
         url = f"{AsyncBackend(cluster.urls).urls[0]}/v1/users/ann/intent"
 
         async def put(made):

@@ -162,7 +162,7 @@ async def _sees_a_partition(visit: Visit, people: People) -> None:
     """Check the banner, one log line for all unreachable users, and that zone a still updates."""
     page = visit.page
     before = len(await page.look(_EVENTS))
-    await asyncio.to_thread(visit.zones.a.cut_zone, "b", visit.zones.b.config.workers)
+    await asyncio.to_thread(visit.zones.a.cut_zone, "b", visit.zones.b.config.nodes)
     await visit.shows(alice="online", anna="online", bert="unreachable", bea="unreachable")
     await page.until("a banner", f"({_BANNER}).startsWith('Zone b has not been heard here since ')")
     assert (await visit.rows())["bert"]["note"].startswith("as of ")

@@ -90,11 +90,11 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
 
     again = operator.run("up", *options, "--knob", "grace_connection=5s")
     assert (again.returncode, again.stdout) == (0, up.stdout)
-    line = operator.is_refused("up", *options, "--gateways", "1")
+    line = operator.is_refused("up", *options, "--nodes", "1")
     assert line == (
-        "presence: cluster a is already running, and this would change nodes: 2 -> none, "
-        "grace_connection_ms: 5000 -> 15000, workers: none -> 2, gateways: none -> 1; apply that "
-        "with: presence restart --rolling --unset grace-connection-ms --workers 2 --gateways 1"
+        "presence: cluster a is already running, and this would change nodes: 2 -> 1, "
+        "replicas: 2 -> 1, grace_connection_ms: 5000 -> 15000; apply that with: "
+        "presence restart --rolling --nodes 1 --replicas 1 --unset grace-connection-ms"
     )
     # The command finds the port and the key without options.
     who = operator.run("who", "lobby", "--json")
@@ -287,7 +287,7 @@ def test_stopping_a_cluster_leaves_an_external_ray_running(
     """The cluster also needs none of that Ray's CPUs."""
     ray, settings = start_ray_by_hand(tmp_path_factory.mktemp("theirs"))
     try:
-        port = first_of_free_ports(2)
+        port = first_of_free_ports(3)
         at = ("--address", ray.address)
         reserve_all_cpus(ray.address, settings)
         (foreign := tmp_path_factory.mktemp("data") / "eu.w0.sqlite").write_text("records")
@@ -295,7 +295,7 @@ def test_stopping_a_cluster_leaves_an_external_ray_running(
             "up", "--dev", *at, "--data", str(foreign.parent), settings=settings
         )
         assert "records of zone eu" in line
-        up = operator.run("up", "--dev", "--port", str(port), "--workers", "3", *at, **settings)
+        up = operator.run("up", "--dev", "--port", str(port), "--nodes", "3", *at, **settings)
         assert up.returncode == 0, up.stderr
         assert "16/16" in operator.run("status", **settings).stdout
         line = operator.is_refused("up", "--dev", *at, "--port", str(port + 2), settings=settings)
@@ -344,10 +344,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
         (("--knob", "grace_connection=soon"), r"grace_connection = 'soon': must be a duration"),
         (("--knob", "nonsense"), r"--knob = 'nonsense': must be name=value"),
         (("--replicas", "3"), r"replicas = 3: must be at most nodes = 2"),
-        (("--replicas", "3", "--gateways", "3"), r"replicas = 3: must be at most workers = 2"),
         (("--nodes", "0"), r"nodes = 0: must be at least 1"),
-        (("--nodes", "2", "--workers", "2", "--gateways", "2"), r"--nodes cannot be combined"),
-        (("--nodes", "3", "--gateways", "1"), r"--nodes cannot be combined with --workers or"),
         (("--shards", "0"), r"shards = 0: must be at least 1"),
         (("--port", "70000"), r"port = 70000: must leave room"),
         (("--link-port", "65535"), r"link_port = 65535: must be 0, or leave room for 2 workers"),

@@ -10,17 +10,19 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.control.supervision import Supervision
-from presence_actors.actors.directory import seats_of
+from presence_actors.actors.directory import actors_of
 from presence_actors.actors.health.monitor import ray_answers
 from presence_actors.actors.local.secret_files import write_secret
 from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 from presence_actors.actors.seats.gateway import HostedGateway
+from presence_actors.actors.seats.hosting import host_node
 from presence_actors.actors.seats.process import SeatRuntime
 from presence_actors.actors.seats.worker import HostedWorker
 from presence_actors.actors.settings import Secret, Settings
@@ -30,7 +32,6 @@ from presence_actors.core.grants import Scope
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.gateway_urls import get
-from presence_actors.runtime.timers import Ticker
 from presence_actors.signing.tokens import mint
 from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
@@ -44,12 +45,12 @@ SECRET, KEY = b"s" * 32, b"k" * 32
 
 
 class Zone:
-    """Runs two workers and two gateways in a thread. Nothing listens at its Ray's address."""
+    """Runs two nodes in a thread. Nothing listens at its Ray's address."""
 
     def __init__(self, states: Path) -> None:
         self.states, self.folder = states, StateFolder(states / "a")
         port = first_of_free_ports(3)
-        self.config = ClusterConfig(workers=2, gateways=2, shards=2, port=port, metrics_port=0)
+        self.config = ClusterConfig(shards=2, port=port, metrics_port=0)
         self.urls = [f"ws://127.0.0.1:{port + index}" for index in range(2)]
         address = f"127.0.0.1:{port + 2}"
         self.folder.write(ClusterState(config=self.config, address=address, local_ray=None))
@@ -69,19 +70,13 @@ class Zone:
     async def start(self) -> None:
         settings = Settings(config=self.config, link_secret=Secret(SECRET), token_key=Secret(KEY))
         supervision = Supervision(self.config, started=0)
-        for seat in seats_of(self.config):
-            process = SeatRuntime(
-                seat=seat, settings=settings, ray_node="127.0.0.1", link_host="127.0.0.1"
-            )
-            ticker = Ticker(self.config.knobs)
-            hosted = self.seats[seat.node_name] = (
-                HostedWorker(process, settings, ticker, first=True)
-                if seat.role == "worker"
-                else HostedGateway(process, seat, settings, ticker, None)
-            )
-            await hosted.start()
-            self._tasks.append(asyncio.create_task(process.health.run()))
-            supervision.learn(hosted.describe())
+        runtime = partial(SeatRuntime, ray_node="127.0.0.1", link_host="127.0.0.1")
+        for seats in actors_of(self.config).values():
+            for hosted in host_node(seats, settings, runtime, first=True):
+                self.seats[hosted.describe().name] = hosted
+                await hosted.start()
+                self._tasks.append(asyncio.create_task(hosted.process.health.run()))
+                supervision.learn(hosted.describe())
         supervision.renew_directory(instant=0, wall=1)
         for hosted in self.seats.values():
             hosted.set_directory(supervision.directory)
@@ -223,11 +218,11 @@ def test_only_the_cluster_secret_opens_the_status(zone: Zone, tmp_path: Path) ->
 def test_status_learns_where_the_gateways_are_and_survives_all_but_the_last(zone: Zone) -> None:
     zone.folder.note_gateways(zone.urls[:1])
     assert zone.troubles() == []
-    zone.call(lambda: zone.stop("a/g0"))
+    zone.call(lambda: zone.stop("a/g0", "a/w0"))
     # This port accepts connections and never answers, like that of a stopped process.
     with socket.create_server(("127.0.0.1", zone.config.port)):
         (line,) = zone.troubles()
-    assert line.startswith("trouble: gateway-0 does not answer")
+    assert line.startswith("trouble: node-0 does not answer")
     zone.call(lambda: zone.stop("a/g1"))
     (line,) = zone.troubles()
     assert "Ray cannot be reached, and no gateway answers" in line

@@ -29,7 +29,7 @@ USERS = [f"user{number}" for number in range(100)]
 RETURN_S_MAX = Knobs().returns_ms(Knobs().reconnect_ms_max) / 1_000
 #: With these, the wait depends on how long it was down.
 KNOBS = ("reconnect_jitter=500ms", "heartbeat=5s", "client_lease=10s", "grace_gateway=15s")
-APART = ("--workers", "3", "--gateways", "1", "--shards", "5")
+LARGER = ("--nodes", "3", "--shards", "5")
 EAGER = Knobs(reconnect_jitter_ms=200, reconnect_ms_max=400)
 
 
@@ -126,8 +126,8 @@ class Service:
 @pytest.mark.parametrize(
     ("first", "second", "workers"),
     [
-        pytest.param(APART, (), 2, id="fewer"),
-        pytest.param((), APART, 3, id="more", marks=pytest.mark.long),
+        pytest.param(LARGER, (), 2, id="fewer"),
+        pytest.param((), LARGER, 3, id="more", marks=pytest.mark.long),
     ],
 )
 def test_down_and_up_with_other_sizes_are_a_pause(

@@ -13,7 +13,7 @@ from tests.integration.polling import until
 
 pytestmark = pytest.mark.slow
 
-SMALL = ("--shards", "4", "--gateways", "1")
+SMALL = ("--shards", "4")
 
 
 def zones_of(operator: Operator, zone: str) -> str:
@@ -31,14 +31,14 @@ def wait_until_shown(operator: Operator, zone: str, words: str) -> None:
 
 def start_zone_a(operator: Operator) -> tuple[str, tuple[str, ...]]:
     """Return the new zone's address, and the start of a command that joins it."""
-    port, links = first_of_free_ports(3), first_of_free_ports(2)
+    port, links = first_of_free_ports(4), first_of_free_ports(2)
     address = f"127.0.0.1:{links}"
     up = operator.run(
         "up", "--dev", "--faults", "--port", str(port), "--link-port", str(links), *SMALL
     )
     assert up.returncode == 0, up.stderr
     assert f"presence up --zone NAME --join {address}" in up.stdout
-    return address, ("up", "--dev", "--port", str(port + 1), "--join", address, "--gateways", "1")
+    return address, ("up", "--dev", "--port", str(port + 2), "--join", address)
 
 
 @pytest.mark.ray
@@ -123,7 +123,7 @@ def test_another_horizon_and_a_second_zone_of_a_name_are_refused(operator: Opera
     (folder := operator.state_dir / "elsewhere").mkdir()
     other, secret = Operator(folder), operator.state_dir / "a/cluster_secret"
     second = ("up", "--dev", "--zone=b", f"--join={address}", f"--secret-file={secret}", *SMALL)
-    second += (f"--port={first_of_free_ports(1)}",)
+    second += (f"--port={first_of_free_ports(2)}",)
     try:
         assert re.search(r"second zone b, .*#check-your-zones", other.is_refused(*second))
         assert operator.run("status", "--zone=b").returncode == 0
@@ -154,7 +154,7 @@ def test_a_zone_that_cannot_reach_the_one_it_joins_warns_and_serves(operator: Op
     secret = operator.state_dir / "secret"
     secret.write_text("ab" * 32)
     secret.chmod(0o600)
-    port, closed_port = first_of_free_ports(1), first_of_free_ports(1)
+    port, closed_port = first_of_free_ports(2), first_of_free_ports(1)
     up = operator.run(
         *("up", "--dev", "--zone", "b", "--port", str(port), "--join", f"127.0.0.1:{closed_port}"),
         *("--secret-file", str(secret), *SMALL),

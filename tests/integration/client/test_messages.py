@@ -98,7 +98,7 @@ async def test_talking_needs_the_permission_say_which_a_permit_can_give() -> Non
     permit = mint_permit("alice", key=KEY, say=["lobby"])
 
     async with (
-        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        QuickZone(nodes=1, token_key=KEY) as cluster,
         connect(cluster.urls, token) as alice,
         aiohttp.ClientSession() as http,
         http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as raw,

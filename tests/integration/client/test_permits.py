@@ -42,7 +42,7 @@ async def first(events: AsyncIterator[Any], kind: type, **fields: object) -> Any
 def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(encoding: str) -> None:
     async def story() -> None:
         async with (
-            QuickZone(workers=1, token_key=KEY) as cluster,
+            QuickZone(token_key=KEY) as cluster,
             connect(cluster.urls, login(), encoding=encoding) as alice,
         ):
             for bad, reason in [(None, "not join team"), (login(), "aud"), (permit("eve"), "sub")]:
@@ -84,7 +84,7 @@ async def test_a_function_is_called_again_and_the_watch_waits_while_it_fails() -
             assert (status.status, status.reason) == ("unknown", "forbidden")
             assert (friends.users, len(permits)) == (["bob"], 2)
 
-    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+    async with QuickZone(nodes=1, token_key=KEY) as cluster:
         await asyncio.to_thread(program, cluster.urls[0])
 
 
@@ -107,7 +107,7 @@ async def test_a_growing_friend_list_keeps_one_permit_and_can_shrink() -> None:
             assert (list(friends.statuses), list(other.statuses)) == (["bob"], ["friend 0"])
             assert alice.inspect().users == 2
 
-    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+    async with QuickZone(nodes=1, token_key=KEY) as cluster:
         await asyncio.to_thread(program, cluster.urls[0])
 
 
@@ -116,7 +116,7 @@ async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_reco
 ) -> None:
     monkeypatch.setattr("presence_actors.runtime.host._RECORDED_EVENTS", 2_000)
     async with (
-        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        QuickZone(nodes=1, token_key=KEY) as cluster,
         aiohttp.ClientSession() as http,
         http.ws_connect(f"{cluster.urls[0]}/ws", protocols=[SUBPROTOCOL]) as socket,
     ):
@@ -141,7 +141,7 @@ async def test_a_permit_in_a_request_is_verified_and_kept_out_of_the_flight_reco
 
 async def test_a_broadcast_over_http_needs_the_permission_to_say() -> None:
     async with (
-        QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+        QuickZone(nodes=1, token_key=KEY) as cluster,
         aiohttp.ClientSession() as http,
     ):
         url = f"{cluster.urls[0].replace('ws', 'http')}/realtime/v1/api/broadcast"

@@ -66,7 +66,7 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
 @pytest.mark.long
 def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
     """Ctrl-C is the usual end of a demo: a summary, status 0, no process left."""
-    demo = newcomer.begin("--people", "8", "--zones", "1", "--apart")
+    demo = newcomer.begin("--people", "8", "--zones", "1")
     until(lambda: newcomer.saw(" joins "), within_s=START_S, what="a user joins")
     demo.send_signal(signal.SIGINT)
     assert demo.wait(START_S) == 0

@@ -39,7 +39,7 @@ async def test_only_the_demos_own_page_can_cut():
 
 
 async def test_a_gateway_has_no_buttons():
-    async with QuickZone(workers=1, gateways=1) as zone, aiohttp.ClientSession() as http:
+    async with QuickZone(nodes=1) as zone, aiohttp.ClientSession() as http:
         url = zone.urls[0].replace("ws", "http")
         for method, path in (("POST", "/press/cut"), ("GET", "/static/demo.js")):
             async with http.request(method, url + path, headers={"Origin": url}) as answer:

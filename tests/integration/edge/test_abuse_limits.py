@@ -67,8 +67,7 @@ def play(story: Callable[[Visitor], Awaitable[None]], **limits: int) -> None:
     async def run() -> None:
         async with (
             QuickZone(
-                workers=1,
-                gateways=1,
+                nodes=1,
                 token_key=KEY,
                 abuse=AbuseLimits(**limits),
                 limits=EdgeLimits(refusal_ms=1, unauthenticated_per_address_max=3),

@@ -360,7 +360,7 @@ def test_the_app_server_example_prints_its_documented_output() -> None:
     """The example runs as a script, against a cluster without Ray."""
 
     async def story() -> tuple[int | None, str, str]:
-        async with QuickZone(gateways=1) as cluster:
+        async with QuickZone(nodes=1) as cluster:
             process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 str(ROOT / "examples/app_server.py"),

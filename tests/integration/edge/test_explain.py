@@ -98,7 +98,7 @@ def test_a_fifth_explanation_at_once_is_refused():
 def test_the_command_tells_the_story_and_skips_a_dead_gateway():
     async def scenario() -> None:
         async with (
-            QuickZone(gateways=3) as cluster,
+            QuickZone(nodes=3) as cluster,
             connect(cluster.urls[1], "dev:alice", device="phone") as alice,
         ):
             await alice.join("lobby")

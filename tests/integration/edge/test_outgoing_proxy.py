@@ -102,8 +102,7 @@ async def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
         proxy(scheme),
         WebhookReceiver(KEY) as receiver,
         QuickZone(
-            workers=1,
-            gateways=1,
+            nodes=1,
             knobs=Knobs(webhook_debounce_ms=100),
             token_key=KEY,
             webhook=(far(receiver.url, scheme), KEY),

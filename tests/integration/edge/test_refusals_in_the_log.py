@@ -88,7 +88,7 @@ STORIES: list[tuple[str, Callable[[Visitor], Awaitable[None]]]] = [
 def test_a_refusal_is_logged_once(line, story, caplog: pytest.LogCaptureFixture) -> None:
     async def run() -> None:
         async with (
-            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(nodes=1, token_key=KEY) as cluster,
             aiohttp.ClientSession(cluster.urls[0].replace("ws", "http", 1)) as http,
         ):
             for _ in range(2):

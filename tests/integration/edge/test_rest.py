@@ -268,7 +268,7 @@ async def test_stale_data_gets_503(play: Play) -> None:
 
 async def test_a_max_staleness_below_the_minimum_is_refused(play: Play) -> None:
     """Until a silent peer is detected, a response would claim to be fresher than it is."""
-    async with QuickZone(workers=1, gateways=1) as cluster, ClientSession() as http:
+    async with QuickZone(nodes=1) as cluster, ClientSession() as http:
         url = cluster.urls[0].replace("ws:", "http:", 1)
         for path in ("/v1/topics/lobby?", "/v1/users?ids=bob&"):
             async with http.get(f"{url}{path}max_staleness=200ms") as answer:

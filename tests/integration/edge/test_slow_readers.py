@@ -20,7 +20,7 @@ LIMITS = EdgeLimits(lag_bytes_max=8_000, lag_look_ms=20)
 
 async def test_a_reader_that_stalls_gets_one_snapshot_in_place_of_its_backlog() -> None:
     """Its backlog is bounded, and the other reader receives every change meanwhile."""
-    async with QuickZone(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
+    async with QuickZone(nodes=1, limits=LIMITS, knobs=Knobs()) as cluster:
         connector = aiohttp.TCPConnector(socket_factory=small_socket)
         async with (
             aiohttp.ClientSession(connector=connector) as small,

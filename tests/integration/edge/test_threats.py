@@ -107,7 +107,7 @@ def test_s_topic_no_name_reaches_into_another_namespace() -> None:
     tricks = ["{}", "one/{}", "/one/{}", "../one/{}", "one/room:{}", "one/user:{}", "one%2F{}"]
 
     async def story() -> None:
-        async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+        async with QuickZone(nodes=1, token_key=KEY) as cluster:
             alice, bob = (mint(name, key=KEY, namespace="one") for name in ("alice", "bob"))
             async with connect(cluster.urls, alice) as client:
                 await client.join("lobby")
@@ -134,7 +134,7 @@ def test_s_pii_s_secrets_logs_and_statistics_name_no_user_and_no_token(
 
     async def story() -> None:
         async with (
-            QuickZone(workers=1, gateways=1, token_key=KEY) as cluster,
+            QuickZone(nodes=1, token_key=KEY) as cluster,
             aiohttp.ClientSession(cluster.urls[0].replace("ws", "http", 1)) as http,
         ):
             async with connect(cluster.urls, token) as client:

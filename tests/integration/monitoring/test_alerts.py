@@ -40,7 +40,7 @@ TOKEN = "a-token-for-the-metrics-of-this-test"
 
 
 class Zones:
-    """Zone a with two workers and two gateways apart, and zone b with one node."""
+    """Zone a with two nodes, and zone b with one."""
 
     prometheus: Prometheus
 
@@ -63,7 +63,7 @@ class Zones:
 
     def start(self) -> None:
         self.run("cert", "a", "b", "--dir", self.folder / "certs")
-        self.printed_by_up = self._up("a", 0, "--workers", 2, "--link-port", self.link_port)
+        self.printed_by_up = self._up("a", 0, "--link-port", self.link_port)
         self._up("b", 2, "--nodes", 1, "--join", f"127.0.0.1:{self.link_port}")
 
     def _up(self, zone: str, index: int, *words: object) -> str:
@@ -268,12 +268,12 @@ def test_a_gateway_that_refuses(zones: Zones) -> None:
         zones.says("gateway-1 refuses clients, because it has run out of file descriptors")
 
 
-def test_a_worker_that_hangs(zones: Zones) -> None:
+def test_a_node_that_hangs(zones: Zones) -> None:
     worker = zones.process("worker-1")
     with zones.quiet_around("PresenceProcessSilent"), stopped(worker):
-        zones.fires("PresenceProcessSilent", "worker-1 of zone a does not answer")
-        assert zones.prometheus.value('count(presence_seat_up{seat="w1"} == 0)') == 2
-        zones.says(rf"worker-1 does not answer: its process hangs; .* kill -9 {worker.pid}")
+        zones.fires("PresenceProcessSilent", "node-1 of zone a does not answer")
+        assert zones.prometheus.value('count(presence_seat_up{seat="w1"} == 0)') == 1
+        zones.says(rf"node-1 does not answer for .*: its process hangs; .* kill -9 {worker.pid}")
         worker.kill()
 
 
@@ -291,8 +291,8 @@ def test_a_clock_that_is_off(zones: Zones) -> None:
         zones.quiet_around("PresenceClockOff"),
         injected(zones, "fault", "clock", "w1", "30s", "--behind"),
     ):
-        zones.fires("PresenceClockOff", "The clock of worker-1 is off, seen from zone a")
-        zones.says(r"the clock of worker-1 is [\d.]+ s behind")
+        zones.fires("PresenceClockOff", "The clock of node-1 is off, seen from zone a")
+        zones.says(r"the clock of node-1 is [\d.]+ s behind")
         offset = zones.prometheus.value('min(presence_clock_offset_seconds{seat="w1"})')
         assert offset == pytest.approx(-30, abs=3)
 
@@ -320,7 +320,7 @@ def test_a_lag_that_grows(zones: Zones) -> None:
 
 
 @pytest.mark.long
-def test_rays_control_service_gone_and_a_worker_that_stays_dead(zones: Zones) -> None:
+def test_rays_control_service_gone_and_a_node_that_stays_dead(zones: Zones) -> None:
     """With its control service, Ray restarts a dead worker before any alert."""
     worker = zones.process("worker-1")
     zones.is_calm()
@@ -328,8 +328,8 @@ def test_rays_control_service_gone_and_a_worker_that_stays_dead(zones: Zones) ->
         zones.fires("PresenceRaySilent", "Ray's control service of zone a does not answer")
         zones.says(r"Ray's control service at \S+ has not answered for")
         worker.kill()
-        zones.fires("PresenceProcessSilent", "worker-1 of zone a does not answer")
-        zones.says("worker-1 does not answer: its process is not running; once Ray is back")
+        zones.fires("PresenceProcessSilent", "node-1 of zone a does not answer")
+        zones.says("node-1 does not answer for .*: its process is not running; once Ray is back")
     # A trouble is known before its alert fires, so calm alone does not mean that all is well.
     until(lambda: zones.operator.run("status").returncode == 0, within_s=20, what="all is well")
     zones.is_calm()

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.sockets
 
 def test_refusals_by_the_driver_by_the_machine_and_over_http_are_counted() -> None:
     async def refusals() -> dict[str, int]:
-        async with QuickZone(gateways=1) as cluster, aiohttp.ClientSession() as http:
+        async with QuickZone(nodes=1) as cluster, aiohttp.ClientSession() as http:
             url = cluster.urls[0].replace("ws", "http", 1)
             async with http.ws_connect(f"{url}/ws", protocols=[SUBPROTOCOL]) as socket:
                 for frame, answer in (

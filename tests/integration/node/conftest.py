@@ -78,12 +78,12 @@ def zones(node: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZ
 
     They must end with the folder, since a process can be connected to only one Ray at a time.
     """
-    with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY, apart=True) as zones:
+    with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY) as zones:
         yield zones
 
 
 @pytest.fixture
 def cluster(zones: TwoZones) -> Cluster:
-    """Two workers and two gateways apart, all ready, with the short leases of `tests/stories`."""
+    """Two nodes, both ready, with the short leases of `tests/stories`."""
     zones.a.wait_ready()
     return zones.a

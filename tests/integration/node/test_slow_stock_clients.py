@@ -59,7 +59,7 @@ class Scene:
 @asynccontextmanager
 async def scene(package: str) -> AsyncIterator[Scene]:
     """Set up a scene with both clients in the lobby."""
-    async with QuickZone(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
+    async with QuickZone(nodes=1, limits=LIMITS, knobs=Knobs()) as cluster:
         (url,) = cluster.urls
         mount = "realtime/v1" if package.startswith("realtime") else "socket"
         author = connect([url], "dev:author", knobs=Knobs())

@@ -23,7 +23,7 @@ def login(user: str) -> str:
 
 
 async def test_stock_clients_in_one_private_room_each_see_what_they_may(node: None) -> None:
-    async with QuickZone(workers=1, gateways=1, token_key=KEY) as cluster:
+    async with QuickZone(nodes=1, token_key=KEY) as cluster:
         (url,), (driver,) = cluster.urls, cluster.drivers
         async with (
             connect(url, mint("alice", key=KEY)) as alice,

@@ -23,7 +23,7 @@ async def test_stock_clients_that_come_all_at_once_are_let_in_one_after_the_othe
     node: None,
 ) -> None:
     """No connection attempt fails, although each client would retry within a second."""
-    async with QuickZone(gateways=1, limits=LIMITS) as cluster, AsyncExitStack() as stack:
+    async with QuickZone(nodes=1, limits=LIMITS) as cluster, AsyncExitStack() as stack:
         (url,) = cluster.urls
         clients = [
             await stack.enter_async_context(

@@ -40,7 +40,7 @@ def start_cluster(state_dir: Path, *, token_key: bytes | None = None, **changes:
         **changes,
     }
     config = ClusterConfig(**settings)
-    port = first_of_free_ports(config.gateways)
+    port = first_of_free_ports(config.nodes)
     config = msgspec.structs.replace(config, port=port)
     return Cluster.start(config, state_dir=state_dir, token_key=token_key, tied=True)
 

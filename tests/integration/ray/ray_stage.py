@@ -250,7 +250,7 @@ class RayStage:
     @property
     def _workers_expected(self) -> int:
         configs = [self._cluster.config, *(cluster.config for cluster, _ in self._others.values())]
-        return sum(config.workers for config in configs)
+        return sum(config.nodes for config in configs)
 
     def _zone(self, zone: str) -> Cluster | ClusterProcess:
         return self._cluster if zone == self._cluster.config.zone else self._others[zone][0]

@@ -150,19 +150,6 @@ def _is_unchanging(cluster: Cluster) -> bool:
 
 
 @pytest.mark.long
-def test_nodes_are_set_apart_and_joined_again(cluster: Cluster, crowd: Crowd) -> None:
-    scale(cluster, gateways=3)
-    assert {*processes(cluster)} == {"worker-0", "worker-1", *(f"gateway-{n}" for n in range(3))}
-    assert crowd.check() == 1
-    assert f"{cluster.gateway_urls[2]}/ws" in crowd.gateways_known()
-
-    scale(cluster, nodes=2)
-    assert {*processes(cluster)} == {"node-0", "node-1"}
-    assert len(cluster.directory().gateways) == 2
-    assert 1 <= crowd.check() <= 2
-
-
-@pytest.mark.long
 def test_a_release_that_cannot_start_is_taken_back(
     cluster: Cluster, crowd: Crowd, states: Path, tmp_path: Path
 ) -> None:

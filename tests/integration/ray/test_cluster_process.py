@@ -25,7 +25,7 @@ from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.config import ClusterConfig
 
 if __name__ == "__main__":
-    config = ClusterConfig(port=int(sys.argv[2]), workers=1, replicas=1, gateways=1, dev=True)
+    config = ClusterConfig(port=int(sys.argv[2]), nodes=1, dev=True)
     cluster = ClusterProcess.start(config, state_dir=Path(sys.argv[1]))
     print(*cluster.gateway_urls, flush=True)
     sys.stdin.read()

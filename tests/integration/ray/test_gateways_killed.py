@@ -48,7 +48,8 @@ def three_gateways(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
     """Yield a cluster with three gateways, so that a client always has one to move to."""
     cluster = start_cluster(
         tmp_path_factory.mktemp("state"),
-        gateways=_GATEWAYS,
+        nodes=_GATEWAYS,
+        replicas=_GATEWAYS,
         shards=4,
         knobs=_KNOBS,
         token_key=_TOKEN_KEY,

@@ -1,4 +1,4 @@
-"""Runs the scenarios of tests/stories on real Ray, with real processes, as nodes and apart."""
+"""Runs the scenarios of tests/stories on real Ray, with real processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.integration.ray.exposure import Exposure
 from tests.integration.ray.ray_stage import RayStage
 from tests.stories.node_stories import NODE_STORIES, a_node_is_killed
 from tests.stories.stage import REAL_KNOBS
-from tests.stories.stories import STORIES, a_gateway_is_killed
+from tests.stories.stories import STORIES
 
 pytestmark = [pytest.mark.ray]
 
@@ -36,34 +36,29 @@ _SIDE_BY_SIDE: Final = (
 _ALL: Final = {
     **STORIES,
     **NODE_STORIES,
-    "a_gateway_is_killed": partial(a_gateway_is_killed, may_be_late=True),
     "a_node_is_killed": partial(a_node_is_killed, may_be_late=True),
 }
-#: The cut comes first, since its marks would linger after another fault.
-_ALONE: Final = [one for one in {"two_sides_of_a_cut": 0} | STORIES if one not in _SIDE_BY_SIDE]
-#: {form: the scenarios that run one after another}. On nodes, `a_node_is_killed` contains all of
-#: `a_gateway_is_killed`.
-_ALONE_BY_FORM: Final = {
-    "nodes": [*(name for name in _ALONE if name != "a_gateway_is_killed"), *NODE_STORIES],
-    "apart": _ALONE,
-}
-#: The form and the first scenario of each quick case. All other cases are long.
+#: These run one after another. The cut comes first, since its marks would linger after another
+#: fault. `a_node_is_killed` contains all of `a_gateway_is_killed`.
+_ALONE: Final = [
+    name
+    for name in {"two_sides_of_a_cut": 0} | STORIES | NODE_STORIES
+    if name not in (*_SIDE_BY_SIDE, "a_gateway_is_killed")
+]
+#: The first scenario of each quick case. All other cases are long.
 _QUICK: Final = {
-    ("nodes", "people_meet"),
-    ("nodes", "a_worker_is_killed_by_signal"),
-    ("nodes", "a_restarted_worker_says_unknown"),
-    ("nodes", "two_sides_of_a_cut"),
+    "people_meet",
+    "a_worker_is_killed_by_signal",
+    "a_restarted_worker_says_unknown",
+    "two_sides_of_a_cut",
 }
 
 
 @pytest.fixture(scope="module")
-def scenario_cluster(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Cluster]:
-    """Yield a cluster of the requested form that allows faults and uses short leases."""
+def scenario_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Yield a cluster that allows faults and uses short leases."""
     state_dir = tmp_path_factory.mktemp("stories")
     config = ClusterConfig(
-        nodes=2 if request.param == "nodes" else 0,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
@@ -93,25 +88,18 @@ def _run(cluster: Cluster, names: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("scenario_cluster", "names"),
+    "names",
     [
         pytest.param(
-            form,
-            names,
-            id=f"{form}-{'-'.join(names)}",
-            marks=() if (form, names[0]) in _QUICK else pytest.mark.long,
+            names, id="-".join(names), marks=() if names[0] in _QUICK else pytest.mark.long
         )
-        for form, alone in _ALONE_BY_FORM.items()
-        for names in [list(_SIDE_BY_SIDE), *([name] for name in alone)]
+        for names in [list(_SIDE_BY_SIDE), *([name] for name in _ALONE)]
     ],
-    indirect=["scenario_cluster"],
-    scope="module",
 )
 def test_the_story_holds(scenario_cluster: Cluster, names: list[str]) -> None:
     _run(scenario_cluster, names)
 
 
-@pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
 def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
     scenario_cluster: Cluster,
 ) -> None:
@@ -131,10 +119,8 @@ def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
 
 
 # The threats of docs/security.md that need a real Ray share the cluster of the scenarios.
-_on_a_running_ray = pytest.mark.parametrize("scenario_cluster", ["nodes"], indirect=True)
 
 
-@_on_a_running_ray
 def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     scenario_cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -143,7 +129,6 @@ def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
     assert "AuthenticationError" in exposure.connect_without_token(home=tmp_path)
 
 
-@_on_a_running_ray
 def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -> None:
     """There is no dashboard. An agent that speaks HTTP asks for the token."""
     statuses = Exposure(scenario_cluster).http_statuses("/api/jobs/", host="rebound.example")
@@ -151,7 +136,6 @@ def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -
     assert set(statuses) <= {None, 401, 403}
 
 
-@_on_a_running_ray
 def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     scenario_cluster: Cluster,
 ) -> None:
@@ -161,7 +145,6 @@ def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
     assert exposure.places_with(exposure.token_file.read_bytes()) == []
 
 
-@_on_a_running_ray
 def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: Cluster) -> None:
     settings = scenario_cluster.settings()
     secrets = [_TOKEN_KEY, settings.link_secret.value]
@@ -173,7 +156,6 @@ def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: C
     assert Exposure(scenario_cluster).places_with(*spellings) == []
 
 
-@_on_a_running_ray
 def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     async def scenario() -> None:
         async with RayStage(scenario_cluster, _TOKEN_KEY, namespace="private") as stage:
@@ -187,7 +169,6 @@ def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-@_on_a_running_ray
 def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
     scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)
     scenario_cluster.heal()

@@ -25,8 +25,6 @@ KEY = b"k" * 32
 def config_for(url: str) -> ClusterConfig:
     """Return the configuration of a small cluster that sends webhooks to `url`."""
     return ClusterConfig(
-        workers=2,
-        gateways=2,
         shards=2,
         dev=True,
         port=first_of_free_ports(2),

@@ -300,6 +300,45 @@ def test_a_cluster_of_0_4_is_refused_untouched_and_upgrades_by_a_stop(new, home,
     assert_intents_apply(up(new, home, "--open"))
 
 
+def up_apart(old: Installation, home: Path) -> list[str]:
+    """Start three workers and two gateways, each in its own process, and store intents."""
+    port = first_of_free_ports(2)
+    common = f"--port {port} --shards 4 --metrics-port 0 --jwt-key-file key"
+    old.run(home, f"up --workers 3 --gateways 2 {common}")
+    urls = [f"ws://127.0.0.1:{port + index}" for index in range(2)]
+    store_intents(urls)
+    return urls
+
+
+@pytest.mark.long
+def test_separate_workers_are_refused_untouched_and_upgrade_by_a_stop(old, new, home, capfd):
+    urls = up_apart(old, home)
+    actors, state = old.actors(), (home / "states/a/state.json").read_bytes()
+    with Crowd(urls, KEY).running() as crowd:
+        for command in (UPGRADE, f"{UPGRADE} --nodes 2", "deploy --open --jwt-key-file key"):
+            assert "CHANGELOG.md#run-nodes" in refusal(new, home, command, capfd)
+        assert (old.actors(), new.actors(), crowd.check()) == (actors, [], 0)
+    assert (home / "states/a/state.json").read_bytes() == state
+    with client(urls, "ann"):
+        new.run(home, "down")
+        assert old.actors() == []
+    urls = up(new, home, "--open")
+    assert "clients from before the restart" in capfd.readouterr().out
+    assert_intents_apply(urls)
+
+
+@pytest.mark.long
+def test_separate_workers_become_nodes_in_0_5_and_then_upgrade_unnoticed(old, new, home) -> None:
+    urls = up_apart(old, home)
+    with Crowd(urls, KEY).running() as crowd:
+        old.run(home, "scale --nodes 2 --over 1s")
+        assert 1 <= crowd.check() <= 2
+        new.run(home, UPGRADE)
+        assert (old.actors(), new.actors()) == ([], ACTORS)
+        assert 1 <= crowd.check() <= 2
+        assert_intents_apply(urls)
+
+
 @pytest.mark.long
 def test_an_upgraded_cluster_becomes_a_pool_and_clients_notice_nothing(old, new, home) -> None:
     port = first_of_free_ports(4)

@@ -91,7 +91,7 @@ class Zone:
 
     def join(self, peer: str) -> None:
         """Link the workers with a worker of another zone."""
-        for name in self.names[: self.config.workers]:
+        for name in self.names[: self.config.nodes]:
             self.set_link(name, peer)
             peers = {**self.seats[name].signals.peers, peer: PeerClock(0, "10.1.0.0", 1)}
             self.change(name, "signals", peers=peers)
@@ -112,7 +112,7 @@ class Zone:
             peer
             for peer in self.names
             if peer != name and "/w" in name + peer
-            if not (self.config.nodes and peer[-1] == name[-1])
+            if peer[-1] != name[-1]
         ]
         host = f"10.0.0.{index}"
         described = Description(name, f"{name}/00", role, host, 100 + index, 1, None, None, None)
@@ -123,7 +123,7 @@ class Zone:
             view = WorkerView(name, True, [replica])
         else:
             view = GatewayView(name, True, 0, 0, 0, 0, 0, [], [], 0, 0, 0, 0)
-        clocks = peers if role == "worker" or not self.config.nodes else []
+        clocks = peers if role == "worker" else []
         signals = Signals(
             wall=WALL,
             peers={one: PeerClock(0, f"10.0.0.{one[-1]}", 100 + int(one[-1])) for one in clocks},

@@ -6,7 +6,7 @@ from presence_actors.actors.directory import find_node, find_seat, is_worker
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 
-CONFIG = ClusterConfig(workers=2, gateways=1)
+CONFIG = ClusterConfig()
 
 
 @pytest.mark.parametrize("text", ["w1", "a/w1", "worker-1"])
@@ -17,7 +17,7 @@ def test_a_seat_is_found_by_each_of_its_names(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["w2", "b/w1", "", "supervisor"])
 def test_a_seat_that_does_not_exist_is_refused_with_those_that_do(text: str) -> None:
-    with pytest.raises(UsageError, match="choose one of w0, w1, g0"):
+    with pytest.raises(UsageError, match="choose one of w0, w1, g0, g1"):
         find_seat(CONFIG, text)
 
 
@@ -30,7 +30,7 @@ def test_a_node_of_another_zone_is_named_with_its_zone(text: str, name: str) -> 
 @pytest.mark.parametrize("text", ["a/w2", "b/x0", "b/w", "B/w0", "b/w0/01"])
 def test_an_invalid_node_name_is_refused(text: str) -> None:
     """A seat of this zone must exist, and a name in another zone must be well formed."""
-    with pytest.raises(UsageError, match="choose one of w0, w1, g0"):
+    with pytest.raises(UsageError, match="choose one of w0, w1, g0, g1"):
         find_node(CONFIG, text)
 
 

@@ -42,7 +42,7 @@ def gateway(*, draining: str | None = None, url: str | None = "ws://127.0.0.1:1"
 
 def refusal_of(*others: Inspection | None) -> str:
     """Return the error for draining a gateway given these other gateways; empty if allowed."""
-    config = ClusterConfig(zone="b", gateways=1 + len(others))
+    config = ClusterConfig(zone="b", nodes=1 + len(others))
     seats = [0, *range(2, 1 + len(others))]
     inspections = dict(zip((f"gateway-{index}" for index in seats), others, strict=False))
     leaving = LEAVING if others else Seat("b", "gateway", 0)
@@ -66,7 +66,7 @@ def test_a_gateway_can_be_drained_if_another_accepts_clients() -> None:
 @pytest.mark.parametrize(
     ("others", "says"),
     [
-        ((), "start more: presence scale --gateways 2 --zone b"),
+        ((), "start more: presence scale --nodes 2 --zone b"),
         (
             (gateway(draining="deploy"), None),
             "undo a drain first: presence drain g0 --undo --zone b",

@@ -135,18 +135,19 @@ CLUSTERS = [(form, n) for form in FORMS for n in (1, 2, 3) if n <= len(workers_o
 @pytest.mark.parametrize("outdated", [False, True])
 def test_any_change_ends_unnoticed_if_two_gateways_and_two_workers_run_before_or_after(outdated):
     for (before, had), (after, replicas) in product(CLUSTERS, repeat=2):
+        if before[0] != after[0]:
+            continue  # No cluster changes its form.
         model = Model(before, had, outdated=outdated)
-        restarts = outdated or before[0] != after[0]
         gateways = max(len(gateways_of(before)), len(gateways_of(after)))
         workers = max(len(workers_of(before)), len(workers_of(after)))
-        is_possible = not restarts or min(gateways, workers) > 1
+        is_possible = not outdated or min(gateways, workers) > 1
         assert (model.run(after, replicas) is None) == is_possible, (before, had, after, replicas)
         if is_possible:
             assert {*model.running} == {*after}
             assert (model.storing, model.replicas) == (workers_of(after), replicas)
             gone = [actor.name for actor in before if outdated or actor not in after]
             assert sorted(model.stopped) == sorted(gone)
-            assert max(model.moves) <= (2 if restarts else 1)
+            assert max(model.moves) <= (2 if outdated else 1)
 
 
 def test_a_rolling_restart_leaves_the_clients_spread_over_all_gateways_but_the_last():
@@ -157,8 +158,8 @@ def test_a_rolling_restart_leaves_the_clients_spread_over_all_gateways_but_the_l
 
 @pytest.mark.parametrize("steps", range(1, 25))
 def test_a_change_can_be_taken_back_after_any_step(steps):
-    model = Model(nodes(3), 2)
-    model.run(apart(2, 2), 2, steps=steps)
+    model = Model(nodes(3), 2, outdated=True)
+    model.run(nodes(2), 2, steps=steps)
     assert model.run(nodes(3), 2) is None
     assert {*model.running} == {*nodes(3)}
     assert all(one.accepts for one in model.running.values())

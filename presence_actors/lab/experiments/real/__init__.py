@@ -22,7 +22,7 @@ from presence_actors.lab.experiments.real import hosts, loopback
 from presence_actors.lab.experiments.real.adapter import AdapterUsers
 from presence_actors.lab.experiments.real.devices import OurUsers
 from presence_actors.lab.experiments.real.player import Player
-from presence_actors.lab.experiments.schedule import History, Progress, Schedule
+from presence_actors.lab.experiments.schedule import History, Progress, Schedule, SiteFaultKind
 from presence_actors.lab.experiments.topologies import faults_of
 from presence_actors.runtime.process import raise_descriptor_limit
 
@@ -49,6 +49,10 @@ def why_left_out(experiment: Experiment) -> str | None:
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit != resource.RLIM_INFINITY and limit < needed:
         return f"needs {needed} open files, and the limit is {limit}; raise it, or use fewer users"
+    if any(fault.kind is SiteFaultKind.GATEWAY_CUT for fault in faults_of(experiment)):
+        return (
+            "only the simulator cuts a gateway from its own worker; use --on sim, and no --system"
+        )
     if experiment.on is not Target.RAY:
         return hosts.why_left_out(experiment)
     if any(fault.kind.stops_site for fault in faults_of(experiment)):

@@ -59,8 +59,7 @@ def why_left_out(experiment: Experiment) -> str | None:
     kinds = {fault.kind for fault in faults}
     if experiment.skew_ms and (experiment.systems or layout.form in _DEPLOYED):
         return "machines share their clock; leave out --skew"
-    needs_more = kinds & {SiteFaultKind.CLIENT_CUT, SiteFaultKind.GATEWAY_CUT}
-    if experiment.systems and (needs_more or layout.form is Form.NODES):
+    if experiment.systems and (SiteFaultKind.CLIENT_CUT in kinds or layout.form is Form.NODES):
         return "an adapter has only servers on machines; leave out --system"
     has_ours = experiment.ours and experiment.on is Target.HOSTS
     if has_ours and (reason := _why_not_ours(layout, faults)):
@@ -73,8 +72,6 @@ def why_left_out(experiment: Experiment) -> str | None:
 
 def _why_not_ours(layout: Layout, faults: Sequence[SiteFault]) -> str | None:
     remedy = f"use --on {_other_target(faults)}"
-    if any(fault.kind is SiteFaultKind.GATEWAY_CUT for fault in faults):
-        return f"cuts a gateway from a worker on its own machine; {remedy}"
     limit = _MACHINES_MAX if layout.form in _DEPLOYED else _ZONES_MAX
     if layout.sites > limit:
         return f"needs {layout.sites} machines, and the limit is {limit}; {remedy}"

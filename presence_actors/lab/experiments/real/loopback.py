@@ -31,7 +31,7 @@ def running(
     schedule: Schedule, knobs: Knobs, folder: Path, progress: Progress
 ) -> Iterator[tuple[Testbed, Gateways]]:
     """Run the sites of a schedule on free ports, and stop them on exit."""
-    seats = cluster_config(schedule.layout, knobs).workers
+    seats = cluster_config(schedule.layout, knobs).nodes
     count = 2 * seats * len(zones_of(schedule.layout))
     first = free_ports(count)
     places = [

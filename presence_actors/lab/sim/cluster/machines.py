@@ -51,6 +51,7 @@ from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.disks import Disks, as_strays
 from presence_actors.lab.sim.cluster.network import Frame
 from presence_actors.lab.sim.cluster.process import Process, Ticker
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.supervisors import Hosts
 from presence_actors.lab.sim.cluster.tcp import LinkFault, Tcp
 from presence_actors.lab.sim.cluster.world import World
@@ -269,7 +270,8 @@ class Machines(World):
         log: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.seed, self.is_pool = seed, spares > 0
-        self._log, self._chance, size = log, Random(f"{seed}/links"), config.workers + spares
+        workers = SimConfig.of(config).workers
+        self._log, self._chance, size = log, Random(f"{seed}/links"), workers + spares
         #: The machines of all zones, each named after the worker whose home it is.
         self.sites = [NodeName(f"{zone}/w{index}") for zone in zones for index in range(size)]
         self.tcp = Tcp(self, self._chance)
@@ -289,7 +291,7 @@ class Machines(World):
         #: The machine of the process that reads a clock.
         self._clock_of = self.sites[0]
         #: The machines that are not in the pool; all without power; and those lost for good.
-        self.absent = self.sites[config.workers :] if spares else []
+        self.absent = self.sites[workers:] if spares else []
         self.off = [*self.absent]
         self.fates: dict[NodeName, Fate] = {}
         #: The machines that an operator has yet to remove.

@@ -24,13 +24,11 @@ from presence_actors.actors.directory import (
     LeaseAnswer,
     Machine,
     Seat,
-    actors_of,
     cluster_changed,
     is_same_cluster,
 )
 from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.actors.takeover_reports import SeatState
-from presence_actors.config import ClusterConfig
 from presence_actors.core import rollout
 from presence_actors.core.events import (
     DrainCancelled,
@@ -46,6 +44,7 @@ from presence_actors.core.messages import Layout
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.links.connection import LinkInfo
 
 __all__ = ["Hosts", "Supervisor"]
@@ -76,7 +75,7 @@ _OPEN_LINK: Final = LinkInfo(
 class _World(Protocol):
     """The part of `World` that a supervisor uses."""
 
-    config: ClusterConfig
+    config: SimConfig
     processes: dict[NodeName, Process]
     network: Network
     hosts: Hosts
@@ -193,7 +192,8 @@ class Supervisor:
         world.after(_ROUND_MS, self._round)
 
     def _begin(self, started: Instant, *, is_ordered: bool) -> None:
-        self.supervision = Supervision(self._settings.config, started=started)
+        config = SimConfig.of(self._settings.config)
+        self.supervision = Supervision(config, started=started, wanted=config.actors)
         self._reconciler = Reconciler(self._settings, self.supervision, is_ordered=is_ordered)
         self._succession = Succession(self._settings, self.supervision, self._world.now.instant)
         self._leveller, self._level_at = Leveller(), started
@@ -207,13 +207,13 @@ class Supervisor:
 
     def scale(self, *, workers: int = 0, gateways: int = 0, replicas: int = 0) -> None:
         """Change the wanted size. With nodes, `workers` is their number. Zero keeps a number."""
-        config = self._settings.config
+        config = SimConfig.of(self._settings.config)
         workers = workers or config.workers
         config = replace(
             config,
             nodes=config.nodes and workers,
             workers=workers,
-            gateways=workers if config.nodes else gateways or config.gateways,
+            gateways=gateways or config.gateways,
             replicas=min(replicas or config.replicas, workers),
         )
         self._order(replace(self._settings, config=config))
@@ -329,7 +329,7 @@ class Supervisor:
         self.supervision.note_answer(actor, now.instant, has_answered=False)
         if hosts.has_actor(seats[0].node_name):
             return
-        if actor not in actors_of(self._settings.config):
+        if actor not in self.supervision.wanted:
             self.supervision.remove(actor)
             return
         answers = [
@@ -461,7 +461,7 @@ class Supervisor:
             self._hosts.end(name)
             if actor in self.supervision.actors:
                 self.supervision.remove(actor)
-            if is_urgent and actor in actors_of(self._settings.config):
+            if is_urgent and actor in self.supervision.wanted:
                 self.supervision.add(actor)
             if worker and (removal is None or self._hosts.remove_files(name, removal)):
                 self.supervision.note_ended([worker.node])

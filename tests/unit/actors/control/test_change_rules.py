@@ -5,12 +5,13 @@ from msgspec.structs import replace
 
 from presence_actors.actors.control.change_rules import (
     require_coexistence,
+    require_nodes,
     require_same_tokens,
     require_stand_ins,
     require_upgradable,
 )
 from presence_actors.actors.control.sizes import resized
-from presence_actors.actors.directory import Directory, GatewayEntry, WorkerEntry
+from presence_actors.actors.directory import Description, Directory, GatewayEntry, WorkerEntry
 from presence_actors.actors.release import Release
 from presence_actors.actors.settings import Order, Secret, Settings, generation_of
 from presence_actors.config import ClusterConfig, Knobs
@@ -33,10 +34,8 @@ def with_keys(key: Secret, old: Secret | None = None) -> Settings:
     [
         ({"nodes": 1}, {"nodes": 3}, {"nodes": 3, "replicas": 2}),
         ({"nodes": 3}, {"nodes": 1}, {"nodes": 1, "replicas": 1}),
-        ({"nodes": 3}, {"workers": 4}, {"workers": 4, "gateways": 3}),
         ({"nodes": 3}, {"replicas": 3}, {"nodes": 3, "replicas": 3}),
-        ({"workers": 3, "replicas": 1}, {"nodes": 4}, {"nodes": 4, "replicas": 1}),
-        ({"workers": 2, "gateways": 2}, {"replicas": 1}, {"workers": 2, "replicas": 1}),
+        ({"nodes": 3, "replicas": 1}, {"nodes": 4}, {"nodes": 4, "replicas": 1}),
     ],
 )
 def test_counts_that_are_not_given_stay(before, counts, after) -> None:
@@ -47,8 +46,6 @@ def test_counts_that_are_not_given_stay(before, counts, after) -> None:
     ("counts", "message"),
     [
         ({"nodes": 0}, "nodes = 0: must be at least 1"),
-        ({"workers": 0}, "workers = 0: must be at least 1"),
-        ({"nodes": 3, "gateways": 3}, "cannot be combined"),
         ({"nodes": 2}, "replicas = 3: must be at most nodes = 2"),
     ],
 )
@@ -89,20 +86,26 @@ def test_a_key_changes_in_two_restarts_and_a_halted_one_can_be_taken_back() -> N
             require_same_tokens(running, with_keys(NEW))
 
 
-def test_a_restart_needs_a_second_gateway_and_worker_before_or_after() -> None:
+def test_a_restart_needs_a_second_node_before_or_after() -> None:
     single = Directory(
         workers=(WorkerEntry("a/w0", "", "", None),), gateways=(GatewayEntry("a/g0", "", ""),)
     )
     require_stand_ins(single, ClusterConfig(nodes=2))
-    with pytest.raises(UsageError, match=r"one gateway.*presence scale --nodes 2"):
+    with pytest.raises(UsageError, match=r"one node.*presence scale --nodes 2"):
         require_stand_ins(single, ClusterConfig(nodes=1))
-    with pytest.raises(UsageError, match=r"one worker.*presence scale --workers 2"):
-        require_stand_ins(single, ClusterConfig(workers=1, replicas=1))
+
+
+@pytest.mark.parametrize(("nodes", "actor"), [(0, "node-0"), (0, "worker-0"), (2, "worker-0")])
+def test_separate_processes_are_refused_also_during_a_change_of_form(nodes, actor) -> None:
+    described = Description("a/w0", "a/w0/01", "worker", "", 1, 1, None, None, None, actor=actor)
+    require_nodes(ClusterConfig(), [replace(described, actor="node-0")])
+    with pytest.raises(UsageError, match=r"presence scale --nodes N.*CHANGELOG.md#run-nodes"):
+        require_nodes(ClusterConfig(nodes=nodes), [described])
 
 
 def test_only_what_a_running_process_cannot_follow_makes_a_new_generation() -> None:
     same = [
-        with_config(workers=5, replicas=3),
+        with_config(nodes=5, replicas=3),
         replace(OPEN, key_files={"secret_file": "/moved"}, order=Order(number=4, over_ms=1)),
     ]
     other = [

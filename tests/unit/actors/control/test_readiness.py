@@ -21,7 +21,7 @@ from presence_actors.links.connection import SeedInfo
 
 def test_a_start_names_what_it_waits_for_and_gives_up_when_its_time_is_over() -> None:
     told: list[str] = []
-    config = ClusterConfig(workers=1, replicas=1, gateways=1)
+    config = ClusterConfig(nodes=1)
     with pytest.raises(Unavailable, match=r"increase --timeout\): worker-0, gateway-0"):
         wait_until_ready(config, list, told.append, timeout_s=0.0)
     assert told == ["worker-0, gateway-0"]
@@ -78,7 +78,7 @@ def remember(states: Path, config: ClusterConfig) -> None:
 
 def test_the_secret_of_a_local_zone_is_found(tmp_path: Path) -> None:
     """The zone is matched by its link host and its configured link ports."""
-    remember(tmp_path, ClusterConfig(link_port=4049, workers=2))
+    remember(tmp_path, ClusterConfig(link_port=4049))
     assert [folder.path.name for folder in zones_of(tmp_path)] == ["a"]
     assert find_secret(JOINING, tmp_path) == SECRET
 

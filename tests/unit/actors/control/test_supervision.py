@@ -29,7 +29,7 @@ from presence_actors.core.shared.placement import dealt
 from presence_actors.errors import UsageError
 from presence_actors.storage.claims import Claim
 
-CONFIG = ClusterConfig(workers=2, gateways=1)
+CONFIG = ClusterConfig()
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))
 
 
@@ -92,7 +92,7 @@ def test_the_first_directory_waits_for_all_workers() -> None:
 
 def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_a_worker_changes_machines():
     """A lost machine is usually back soon, and its worker then returns there."""
-    supervision = Supervision(msgspec.structs.replace(CONFIG, workers=3), started=Instant(0))
+    supervision = Supervision(msgspec.structs.replace(CONFIG, nodes=3), started=Instant(0))
     layouts = []
     rounds = [
         (description_of("a/w0"), description_of("a/w1", port=2, host="other")),
@@ -347,7 +347,7 @@ def test_a_replaced_pod_votes_on_a_lost_gateway_if_that_knew_of_leases(lease_ms)
 
 
 def test_replicas_move_apart_once_the_machines_name_their_racks() -> None:
-    supervision = Supervision(ClusterConfig(workers=4, gateways=1), started=Instant(0))
+    supervision = Supervision(ClusterConfig(nodes=4), started=Instant(0))
     for racks in (4 * [""], "rrss"):
         for index, rack in enumerate(racks):
             one = description_of(f"a/w{index}", host=str(index))
@@ -365,7 +365,7 @@ def test_the_directory_keeps_a_rack_until_its_machine_names_another_or_none() ->
         supervision.renew_directory(instant=Instant(60_000), wall=WallMs(1_000))
         return supervision.directory.racks
 
-    config = ClusterConfig(workers=3, gateways=1)
+    config = ClusterConfig(nodes=3)
     first, second = (Supervision(config, started=Instant(0)) for _ in range(2))
     assert renewed(first, "r", "s", "s") == {"0": "r", "1": "s", "2": "s"}
     second.recover(first.directory)

@@ -33,7 +33,7 @@ def lag(zone: Zone, name: str, peer: str, lag_ms: int) -> None:
     zone.change_replica(name, peers=[PeerLag(peer, None, True, lag_ms)])
 
 
-@pytest.mark.parametrize("options", [{}, {"nodes": 1}, {"workers": 2, "gateways": 3}])
+@pytest.mark.parametrize("options", [{}, {"nodes": 1}, {"nodes": 3}])
 def test_a_healthy_zone_has_no_trouble_and_survives_json(options) -> None:
     survey = Zone(**options).survey()
     assert diagnose(survey) == []
@@ -86,20 +86,20 @@ def test_a_planned_restart_is_a_note_until_the_change_halts(role) -> None:
 
 
 def test_a_machine_is_silent_only_if_nothing_on_it_answers() -> None:
-    zone = Zone(workers=2, gateways=2)
+    zone = Zone()
     zone.silence("a/w1", trouble=TIMED_OUT)
-    assert only(zone, "process_silent worker-1").startswith("worker-1 does not answer: ")
+    assert only(zone, "process_silent node-1").startswith("node-1 does not answer for worker-1: ")
     zone.silence("a/g1", trouble="silence: nothing received")
-    assert "is silent, with worker-1 and gateway-1" in only(zone, "machine_silent 10.0.0.1")
+    assert "is silent, with node-1" in only(zone, "machine_silent 10.0.0.1")
 
 
 def test_a_silent_control_service_hides_the_supervisor_and_precedes_a_dead_worker() -> None:
-    zone = Zone(workers=2, gateways=2)
+    zone = Zone()
     for name in zone.names:
         zone.change(name, "signals", ray_silent_ms=40_000, supervisor_silent_ms=40_000)
     assert "has not answered for 40 s" in only(zone, "ray_silent 10.0.0.0:6379")
     zone.silence("a/w1", trouble=REFUSED)
-    assert found(zone) == ["ray_silent 10.0.0.0:6379", "process_silent worker-1"]
+    assert found(zone) == ["ray_silent 10.0.0.0:6379", "process_silent node-1"]
     assert "once Ray is back" in diagnose(zone.survey())[1].text
 
 

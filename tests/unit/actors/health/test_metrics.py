@@ -34,17 +34,17 @@ def series(zone: Zone, name: str, *labels: str) -> list[tuple[object, ...]]:
 
 
 def test_a_gateway_reports_itself_and_all_workers() -> None:
-    zone = Zone(workers=3, gateways=2)
-    assert series(zone, "seat_ready", "seat") == [("w0", 1), ("w1", 1), ("w2", 1), ("g1", 1)]
+    zone = Zone(nodes=3)
+    assert series(zone, "seat_ready", "seat") == [("w0", 1), ("w1", 1), ("w2", 1), ("g2", 1)]
     assert {value for (value,) in series(zone, "trouble")} == {0}
 
 
 def test_a_dead_worker_is_down_and_a_trouble_and_has_no_other_series() -> None:
-    zone = Zone(workers=2, gateways=1)
-    zone.silence("a/w1", trouble=REFUSED)
+    zone = Zone()
+    zone.silence("a/w1", "a/g1", trouble=REFUSED)
     assert series(zone, "seat_up", "seat") == [("w0", 1), ("w1", 0), ("g0", 1)]
     assert series(zone, "replicas", "seat") == [("w0", 1)]
-    assert ("process_silent", "worker-1", 1) in series(zone, "trouble", "kind", "subject")
+    assert ("process_silent", "node-1", 1) in series(zone, "trouble", "kind", "subject")
 
 
 def test_a_seat_that_scaling_has_removed_has_no_link() -> None:

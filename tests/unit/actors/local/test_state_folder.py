@@ -93,16 +93,15 @@ def test_a_file_without_a_version_is_read_and_one_of_a_newer_release_is_refused(
 
 
 @pytest.mark.parametrize("version", [{}, {"version": 1}])
-def test_a_file_of_a_release_without_nodes_describes_processes_apart(
+def test_the_file_of_separate_workers_and_gateways_opens(
     tmp_path: Path, version: dict[str, int]
 ) -> None:
-    """Its actors are named `worker-0` and so on, although both counts are the defaults."""
-    config = {"zone": "a", "workers": 2, "shards": 16, "replicas": 2, "gateways": 2}
+    config = {"zone": "a", "nodes": 0, "workers": 3, "shards": 16, "replicas": 2, "gateways": 2}
     content = {"config": config, "address": "127.0.0.1:1", "local_ray": None, **version}
     (tmp_path / "state.json").write_bytes(msgspec.json.encode(content))
     state = StateFolder(tmp_path).read()
     assert state is not None
-    assert state.config == ClusterConfig(workers=2, gateways=2) != ClusterConfig()
+    assert state.config == ClusterConfig(nodes=0, replicas=2)
 
 
 def test_a_cluster_without_a_key_does_not_keep_that_of_one_that_crashed(tmp_path: Path) -> None:

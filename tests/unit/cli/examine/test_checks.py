@@ -24,7 +24,7 @@ def only_finding(zone: Zone, **changes) -> str:
 
 
 def test_a_healthy_zone_passes_each_check_once_for_each_machine() -> None:
-    zone = Zone(workers=2, gateways=2)
+    zone = Zone()
     info = CertificateInfo(folder="/c", expires=86_400_000, renew_by=80_000_000)
     zone.change("a/w0", certificate=info)
     less_free = replace(ENVIRONMENT, memory_free_bytes=7 * 10**9)
@@ -151,7 +151,7 @@ def test_a_gateway_that_is_nearly_full_gets_a_warning() -> None:
 
 
 def test_unknown_versions_or_an_older_protocol_in_another_zone_get_a_warning() -> None:
-    zone = Zone(workers=2, gateways=1)
+    zone = Zone()
     zone.change("a/g0", signals=None)
     assert "unknown at gateway-0" in only_finding(zone)
     zone = Zone()
@@ -178,16 +178,15 @@ def test_a_containers_limit_caps_the_memory(tmp_path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("workers", "gateways", "replicas", "words"),
+    ("machines", "replicas", "words"),
     [
-        ("xyz", "xyz", 2, "ok any one of 3 machines may be lost; the lease is 20"),
-        ("xyx", "xyx", 2, "warning workers run on only 2 of the 3 machines"),
-        ("xyz", "xyz", 1, "warning a lost machine takes the only replica"),
-        ("xyz", "xy", 2, "warning no gateway of the same number runs beside a/w2"),
+        ("xyz", 2, "ok any one of 3 machines may be lost; the lease is 20"),
+        ("xyx", 2, "warning workers run on only 2 of the 3 machines"),
+        ("xyz", 1, "warning a lost machine takes the only replica"),
     ],
 )
-def test_a_layout_that_cannot_heal_is_named(workers, gateways, replicas, words) -> None:
-    assert any(line.startswith(words) for line in layout_lines(workers, gateways, replicas))
+def test_a_layout_that_cannot_heal_is_named(machines, replicas, words) -> None:
+    assert any(line.startswith(words) for line in layout_lines(machines, replicas))
 
 
 @pytest.mark.parametrize(
@@ -204,16 +203,16 @@ def test_a_layout_that_cannot_heal_is_named(workers, gateways, replicas, words) 
 )
 def test_a_layout_is_judged_by_its_racks(racks, lease_ms, level, words) -> None:
     machines = "xyzv"[: len(racks)]
-    (line,) = (one for one in layout_lines(machines, machines, 2, racks, lease_ms) if "rack" in one)
+    (line,) = (one for one in layout_lines(machines, 2, racks, lease_ms) if "rack" in one)
     assert line.startswith(level)
     assert words in line
 
 
-def layout_lines(workers, gateways, replicas, racks="", lease_ms=20_000) -> list[str]:
-    survey = Zone(workers=len(workers), gateways=len(gateways)).survey()
+def layout_lines(workers, replicas, racks="", lease_ms=20_000) -> list[str]:
+    survey = Zone(nodes=len(workers)).survey()
     named = {at: rack for at, rack in zip(workers, racks, strict=False) if rack != "."}
     voters = {f"a/w{number}/1": at for number, at in enumerate(workers)}
-    running = {f"a/g{number}/1": at for number, at in enumerate(gateways)}
+    running = {f"a/g{number}/1": at for number, at in enumerate(workers)}
     entries = tuple(GatewayEntry(one[:-2], one, "") for one in running)
     roster = Roster(running, leases=(Lease(lease_ms, voters, (*running,)),))
     directory = replace(

@@ -136,7 +136,7 @@ def test_a_file_is_read_as_people_save_it(content):
         ("[settings]\nheartbeat = 1.5", "line 2: heartbeat = 1.5: needs a unit"),
         ("[limits]\nuser_reads = -1", "line 2: user_reads = -1: must be a number"),
         ("[limits]\nuser_reads = 0", "line 2: user_reads = 0: must be from 1 to"),
-        ("nodes = 2\nworkers = 2", "line 1: nodes cannot be combined with workers"),
+        ("nodes = 2\nworkers = 2", "line 2: workers is gone.*CHANGELOG.md#run-nodes"),
         ("\n\nreplicas = 3", "line 3: replicas = 3: must be at most nodes = 2"),
         ("proxy = 'all'", "line 1: proxies = 'all': must be a network"),
         ("[settings]\nclient_lease_ms = 60", "line 2: client_lease_ms = 60: must be at least 2 x"),
@@ -195,9 +195,9 @@ def test_a_flag_counts_before_the_environment_and_that_before_the_file(monkeypat
         "port = 1\nnodes = 3\n[settings]\nresend_ms = 1\nflush_ms = 1\nbatch = '1ms'\n[limits]\n"
     )
     content += "user_reads = 1\nall = 'off'"
-    flags = {"port": 3, "workers": 4, "knob": ["flush=3ms"], "limit": ["user_watched=3"]}
+    flags = {"port": 3, "nodes": 4, "knob": ["flush=3ms"], "limit": ["user_watched=3"]}
     config = given(content, **flags).settings().config
-    assert (config.port, config.nodes, config.workers, config.gateways) == (3, 0, 4, 2)
+    assert (config.port, config.nodes) == (3, 4)
     assert config.knobs == Knobs(batch_ms=1, resend_ms=2, flush_ms=3)
     limits = config.limits
     assert (limits.user_reads, limits.user_watched, limits.user_connects) == (1, 3, None)
@@ -217,8 +217,19 @@ def test_other_commands_take_the_zone_from_the_file_even_if_it_has_a_mistake():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "words",
+    ["up --workers 2", "scale --gateways=3", "restart --rolling --unset workers", "demo --apart"],
+)
+def test_a_flag_for_separate_workers_and_gateways_names_the_step(words):
+    done = run_here(*words.split())
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+    assert done.stderr.endswith("give a number of nodes; see CHANGELOG.md#run-nodes\n")
+
+
+@pytest.mark.slow
 def test_what_show_prints_can_be_fed_back_and_has_no_secret():
-    flags = "--workers 3 --metrics-port off --idp-jwks etc/jwks --idp-issuer i --idp-scope kick "
+    flags = "--nodes 3 --metrics-port off --idp-jwks etc/jwks --idp-issuer i --idp-scope kick "
     flags += "--knob resend_ms=1500 --no-io-uring --address auto --data none --proxy 10.0.0.0/8"
     FILE.write_text(USUAL)
     shown = run_here("config", "show", *flags.split(), PRESENCE_CONFIG=str(FILE)).stdout

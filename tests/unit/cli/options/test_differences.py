@@ -50,7 +50,6 @@ def test_the_order_of_origins_and_a_missing_link_secret_are_no_difference() -> N
     ("running", "asked", "end"),
     [
         ({}, {"nodes": 4}, "nodes: 2 -> 4; apply that with: presence scale --nodes 4"),
-        ({}, {"workers": 4, "gateways": 3}, "presence scale --workers 4 --gateways 3"),
         ({"nodes": 3, "replicas": 3}, {"nodes": 3}, "presence scale --nodes 3 --replicas 2"),
         ({"zone": "b"}, {"zone": "b", "nodes": 1}, "presence scale --nodes 1 --zone b"),
         ({}, {"shards": 4}, "every topic would change its shard: first run presence down"),
@@ -81,7 +80,7 @@ def test_the_named_restart_leaves_no_difference(
         nodes=3, closed=True, jwt_key_file=key_file, knob=["flush=9ms"], limit=["user_reads=7"]
     )
     asked = {
-        "workers": 4,
+        "nodes": 4,
         "io_uring": False,
         "origin": ["https://a.example", "https://b.example"],
         "metrics_port": "off",
@@ -128,7 +127,7 @@ def test_a_pool_that_has_grown_is_the_cluster_that_was_asked_for() -> None:
 
 
 def test_a_pool_replaces_the_counts_of_a_cluster_and_refuses_one_beside_it() -> None:
-    wanted = given_options(nodes_per_machine=1).applied_to(started_with(workers=3, replicas=3))
+    wanted = given_options(nodes_per_machine=1).applied_to(started_with(nodes=3, replicas=3))
     assert (wanted.config.nodes, wanted.config.pool_port) == (3, 3999)
     with pytest.raises(ConfigError, match="cannot be combined with nodes_per_machine"):
         given_options(nodes_per_machine=1, nodes=3).settings()

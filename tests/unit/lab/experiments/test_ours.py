@@ -26,6 +26,7 @@ from presence_actors.lab.experiments.schedule import (
     Status,
 )
 from presence_actors.lab.experiments.workload import draw_schedule
+from presence_actors.lab.sim.cluster.shape import SimConfig
 
 
 def _frame(status: str, user: str = "u0", *, as_of: int | None = None) -> StatusFrame:
@@ -43,7 +44,7 @@ def _frame(status: str, user: str = "u0", *, as_of: int | None = None) -> Status
 )
 def test_every_worker_of_a_layout_has_every_shard(layout, zones, counts) -> None:
     """The counts are those of nodes, workers and replicas in each zone."""
-    config = cluster_config(layout, Knobs()).check()
+    config = SimConfig.of(cluster_config(layout, Knobs()))
     assert (zones_of(layout), (config.nodes, config.workers, config.replicas)) == (zones, counts)
 
 

@@ -26,10 +26,9 @@ def left_out(target: Target) -> list[str]:
     return [name for name in TOPOLOGIES if real.why_left_out(Experiment(topology=name, on=target))]
 
 
-def test_ray_runs_every_topology_and_hosts_all_but_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ray_and_hosts_run_every_topology_but_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hosts, "why_unavailable", lambda **_: None)
-    assert left_out(Target.RAY) == []
-    assert left_out(Target.HOSTS) == ["gateway-cut"]
+    assert left_out(Target.RAY) == left_out(Target.HOSTS) == ["gateway-cut"]
 
 
 @pytest.mark.parametrize(
@@ -62,7 +61,6 @@ def test_a_run_that_cannot_work_is_refused_with_reason_and_remedy(
         ("one-way", Fault("cut", "b/w0", "a/w0"), Fault("cut", "a/w0", "b/w0")),
         ("lossy", Fault("loss", "a/w0", "b/w0", loss=0.2), Fault("cut", "a/w0", "b/w0")),
         ("slow", Fault("delay", "a/w0", "b/w0", delay_ms=200), Fault("cut", "a/w0", "b/w0")),
-        ("gateway-cut", Fault("cut", "a/g1", "a/w1"), Fault("cut", "a/w1", "a/w0")),
     ],
 )
 def test_a_fault_of_the_schedule_becomes_faults_of_links(
@@ -95,7 +93,7 @@ def custom(*faults: str, **options: object) -> Experiment:
         (custom("5s kill d for 5s"), "restarts d, whose head of Ray needs valkey-server or redis"),
         (custom("5s kill b", sites=9, zones=3), "the limit is 6; use --on sim"),
         (custom("5s kill b", sites=9, zones=3, on=Target.SIM, systems=("x",)), None),
-        (custom("9s cut-gateway b", zones=0), "on its own machine; use --on ray"),
+        (custom("9s cut-gateway b", zones=0), "from its own worker; use --on sim"),
         (custom("5s pause b", on=Target.RAY), "stops a machine"),
         (custom("5s cut b", on=Target.RAY), None),
     ],
