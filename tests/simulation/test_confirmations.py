@@ -280,7 +280,7 @@ def test_a_save_that_has_no_room_for_all_records_confirms_nothing(monkeypatch):
 
 def apart(**options) -> tuple[World, int]:
     """Return a world whose gateway outlives its replica, and the number of that one's worker."""
-    world = started(None, workers=2, gateways=2, replicas=2, **options)
+    world = started(0, workers=2, gateways=2, replicas=2, **options)
     return world, W.index(home(world, 0))
 
 

@@ -185,7 +185,7 @@ def _in_order(text: str) -> list[Entry]:
 
 
 def _filter(level: LogLevel, processes: list[str], since: str | None) -> Callable[[Entry], bool]:
-    actors = set(map(_actor_named, processes))
+    actors = {actor for name in processes for actor in _actors_named(name)}
     span_s = None if since is None else parse_span("--since", since) / 1_000
     first = "" if span_s is None else time_text(max(0, time.time() - span_s))
 
@@ -199,16 +199,19 @@ def _filter(level: LogLevel, processes: list[str], since: str | None) -> Callabl
     return is_wanted
 
 
-def _actor_named(name: str) -> str:
-    """Return the actor that a name stands for.
+def _actors_named(name: str) -> list[str]:
+    """Return the actors that a name can stand for, also in the logs of 0.5.0.
 
-    >>> _actor_named("a/g1")
-    'node-1'
+    >>> _actors_named("a/g1")
+    ['gateway-1', 'node-1']
     """
     found = _PROCESS.fullmatch(name.lower().rpartition("/")[2])
     if found is None:
         raise ConfigError("--process", name, "must be a name such as node-0, w0, g0 or supervisor")
-    return found[0] if found[1] is None else f"node-{found[2]}"
+    if found[1] is None:
+        return [found[0]]
+    role = {"n": "node", "w": "worker", "g": "gateway"}[found[1][0]]
+    return [f"{role}-{found[2]}", f"node-{found[2]}"]
 
 
 def pseudonym(

@@ -60,14 +60,14 @@ def supervision_of(*actors: Description, wall: int = 1_000) -> Supervision:
     return supervision
 
 
-ALL_ACTORS = [description_of("a/w0"), description_of("a/w1", port=2), description_of("a/g0")]
+REPORTING = [description_of("a/w0"), description_of("a/w1", port=2), description_of("a/g0")]
 
 
 def test_clients_receive_the_public_urls_of_gateways() -> None:
     """The descriptions keep the addresses that the gateways listen on."""
     config = msgspec.structs.replace(CONFIG, public_url="wss://g{n}.presence.example")
     supervision = Supervision(config, started=Instant(0))
-    for actor in ALL_ACTORS:
+    for actor in REPORTING:
         supervision.learn(actor)
     supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
     told = cluster_changed(supervision.directory).gateways
@@ -116,7 +116,7 @@ def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_a_worker_change
 
 def test_the_version_stays_the_same_without_a_change() -> None:
     """Versions count changes, not rounds."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     version = supervision.directory.version
     assert not supervision.renew_directory(instant=Instant(2), wall=WallMs(9_000))
     assert supervision.directory.version == version
@@ -124,7 +124,7 @@ def test_the_version_stays_the_same_without_a_change() -> None:
 
 def test_a_new_incarnation_renews_the_directory() -> None:
     """Its links listen on a different port."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     supervision.learn(description_of("a/w0", incarnation="02", port=7))
     assert supervision.renew_directory(instant=Instant(2), wall=WallMs(1_001))
     assert supervision.directory.workers[0].node == "a/w0/02"
@@ -133,7 +133,7 @@ def test_a_new_incarnation_renews_the_directory() -> None:
 
 def test_a_new_incarnation_wins_even_if_its_clock_was_set_back() -> None:
     """Otherwise it would be missing from the directory until its clock caught up."""
-    supervision = supervision_of(description_of("a/w0", incarnation="05"), *ALL_ACTORS[1:])
+    supervision = supervision_of(description_of("a/w0", incarnation="05"), *REPORTING[1:])
     supervision.learn(description_of("a/w0", incarnation="02", port=7))
     assert supervision.renew_directory(instant=Instant(2), wall=WallMs(1_001))
     assert supervision.directory.workers[0].node == "a/w0/02"
@@ -142,7 +142,7 @@ def test_a_new_incarnation_wins_even_if_its_clock_was_set_back() -> None:
 
 def test_a_silent_worker_keeps_its_place() -> None:
     """It will restart, and moving its shards for a second would cost more than it helps."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     starting = msgspec.structs.replace(description_of("a/w0", incarnation="02"), link_address=None)
     supervision.learn(starting)
     supervision.renew_directory(instant=Instant(STARTUP_WAIT_MS + 1), wall=WallMs(1_001))
@@ -151,7 +151,7 @@ def test_a_silent_worker_keeps_its_place() -> None:
 
 def test_a_version_never_falls_when_the_wall_clock_does() -> None:
     """Actors would ignore a directory with a lower version."""
-    supervision = supervision_of(*ALL_ACTORS, wall=1_000)
+    supervision = supervision_of(*REPORTING, wall=1_000)
     supervision.learn(description_of("a/w0", incarnation="02"))
     supervision.renew_directory(instant=Instant(2), wall=WallMs(10))
     assert supervision.directory.version == 1_001
@@ -159,21 +159,21 @@ def test_a_version_never_falls_when_the_wall_clock_does() -> None:
 
 def test_actors_are_behind_until_they_acknowledge_the_directory() -> None:
     """A restarted actor starts without a directory."""
-    supervision = supervision_of(*ALL_ACTORS)
-    assert supervision.behind() == seats_of(CONFIG)
+    supervision = supervision_of(*REPORTING)
+    assert supervision.behind() == seats_of(CONFIG)[:3]
     supervision.note_version(NodeName("a/w1"), supervision.directory.version)
     assert [seat.node_name for seat in supervision.behind()] == ["a/w0", "a/g0"]
 
 
 def test_a_restarted_supervisor_adopts_the_previous_directory() -> None:
     """The directory is the only record of the faults."""
-    earlier = supervision_of(*ALL_ACTORS)
+    earlier = supervision_of(*REPORTING)
     earlier.inject([CUT])
     version = earlier.directory.version
     supervision = Supervision(CONFIG, started=Instant(5_000))
-    for actor in ALL_ACTORS:
+    for actor in REPORTING:
         supervision.learn(msgspec.structs.replace(actor, directory_version=version))
-    assert supervision.ahead() == seats_of(CONFIG)
+    assert supervision.ahead() == seats_of(CONFIG)[:3]
     supervision.recover(earlier.directory)
     assert supervision.ahead() == []
     assert not supervision.renew_directory(instant=Instant(5_001), wall=WallMs(6_000))
@@ -182,11 +182,11 @@ def test_a_restarted_supervisor_adopts_the_previous_directory() -> None:
 
 def test_a_restarted_supervisor_waits_for_the_previous_directory() -> None:
     """The first fetch fails. A fresh directory would lose the faults and retired zones."""
-    earlier = supervision_of(*ALL_ACTORS)
+    earlier = supervision_of(*REPORTING)
     earlier.retire("b")
     told = earlier.directory
     supervision = Supervision(CONFIG, started=Instant(5_000))
-    for actor in ALL_ACTORS:
+    for actor in REPORTING:
         supervision.learn(msgspec.structs.replace(actor, directory_version=told.version))
     assert supervision.is_recovering(Instant(5_001))
     assert not supervision.renew_directory(instant=Instant(5_001), wall=WallMs(6_000))
@@ -199,7 +199,7 @@ def test_a_restarted_supervisor_waits_for_the_previous_directory() -> None:
 def test_waiting_for_the_previous_directory_times_out() -> None:
     """The actors with the newer directory have stopped responding."""
     supervision = Supervision(CONFIG, started=Instant(0))
-    for actor in ALL_ACTORS:
+    for actor in REPORTING:
         supervision.learn(msgspec.structs.replace(actor, directory_version=9))
     assert not supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
     assert supervision.renew_directory(instant=Instant(STARTUP_WAIT_MS), wall=WallMs(1_001))
@@ -207,7 +207,7 @@ def test_waiting_for_the_previous_directory_times_out() -> None:
 
 def test_a_failed_start_is_reported_and_retried_after_a_delay() -> None:
     """A package is missing. Without the delay, a process would start twice a second."""
-    supervision = supervision_of(*ALL_ACTORS[:2])
+    supervision = supervision_of(*REPORTING[:2])
     seat = Seat("a", "gateway", 0)
     assert supervision.may_start(seat, Instant(0))
     supervision.fail(seat, "ModuleNotFoundError: No module named 'picows'", Instant(100))
@@ -216,13 +216,13 @@ def test_a_failed_start_is_reported_and_retried_after_a_delay() -> None:
     assert supervision.may_start(Seat("a", "worker", 0), Instant(100))
     troubles = [known.trouble for known in supervision.describe()]
     assert troubles == [None, None, "ModuleNotFoundError: No module named 'picows'"]
-    supervision.learn(ALL_ACTORS[2])
+    supervision.learn(REPORTING[2])
     assert supervision.describe()[2].trouble is None
 
 
 def test_a_fault_replaces_one_of_the_same_kind_and_direction_and_heal_removes_all() -> None:
     """Each call raises the version, so that all actors receive the change."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     first = supervision.directory.version
     slow = Fault("delay", NodeName("a/w0"), NodeName("a/w1"), delay_ms=10)
     slower = msgspec.structs.replace(slow, delay_ms=20)
@@ -235,13 +235,13 @@ def test_a_fault_replaces_one_of_the_same_kind_and_direction_and_heal_removes_al
 
 
 def test_a_description_from_an_unknown_seat_is_ignored() -> None:
-    supervision = supervision_of(*ALL_ACTORS, description_of("a/w9"))
+    supervision = supervision_of(*REPORTING, description_of("a/w9"))
     assert [entry.name for entry in supervision.directory.workers] == ["a/w0", "a/w1"]
 
 
 def test_of_two_workers_the_smaller_name_dials_and_gateways_dial_all() -> None:
     """Each pair has one link."""
-    directory = supervision_of(*ALL_ACTORS).directory
+    directory = supervision_of(*REPORTING).directory
     first, second = ("127.0.0.1", 1), ("127.0.0.1", 2)
     assert targets(directory, name=NodeName("a/w0"), role="worker") == {"a/w1": second}
     assert targets(directory, name=NodeName("a/w1"), role="worker") == {}
@@ -251,7 +251,7 @@ def test_of_two_workers_the_smaller_name_dials_and_gateways_dial_all() -> None:
 
 def test_machines_receive_names_and_addresses_but_no_incarnations_of_workers() -> None:
     """A restart changes nothing in the placement."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     supervision.retire("b")
     assert cluster_changed(supervision.directory) == ClusterChanged(
         [
@@ -273,7 +273,7 @@ def trace(supervision, claims):
 
 def replaced_on(host: str) -> Supervision:
     """Return a supervision whose gateway and second worker have restarted on this machine."""
-    supervision = supervision_of(*ALL_ACTORS)
+    supervision = supervision_of(*REPORTING)
     for name in ("a/w1", "a/g0"):
         supervision.learn(description_of(name, incarnation="02", host=host))
     supervision.renew_directory(instant=Instant(2), wall=WallMs(2_000))
@@ -383,13 +383,13 @@ def test_an_operator_removes_a_machine_that_the_zone_knows() -> None:
 
 def test_after_a_restart_of_all_processes_a_missing_machine_may_still_serve() -> None:
     away = msgspec.structs.replace(description_of("a/g0"), home="missing")
-    directory = supervision_of(*ALL_ACTORS[:2], away).directory
+    directory = supervision_of(*REPORTING[:2], away).directory
     assert [*directory.replaced(directory.roster).values()] == ["missing"]
 
 
 def test_zones_stay_retired_until_they_are_restored() -> None:
     """Retirement survives `heal` and a restart of the supervisor."""
-    earlier = supervision_of(*ALL_ACTORS)
+    earlier = supervision_of(*REPORTING)
     first = earlier.directory.version
     earlier.retire("c")
     earlier.retire("b")
@@ -406,16 +406,16 @@ def test_zone_reports_are_kept_for_restarted_workers() -> None:
     """The newest report of each zone is kept. A greater version alone is not a change."""
     old = ZoneReport(ZoneId("b"), 4, [Worker(NodeName("b/w0"), "far", ("127.0.0.1", 7))])
     new = ZoneReport(ZoneId("b"), 5, [Worker(NodeName("b/w0"), "far", ("127.0.0.1", 8))])
-    supervision = supervision_of(*ALL_ACTORS)
-    for actor, report in zip(ALL_ACTORS[:2], (new, old), strict=True):
+    supervision = supervision_of(*REPORTING)
+    for actor, report in zip(REPORTING[:2], (new, old), strict=True):
         supervision.learn(msgspec.structs.replace(actor, zones=(report,)))
     assert supervision.renew_directory(instant=Instant(10), wall=WallMs(10))
     assert cluster_changed(supervision.directory).reports == [new]
-    for actor in ALL_ACTORS[:2]:
+    for actor in REPORTING[:2]:
         again = msgspec.structs.replace(new, version=6)
         supervision.learn(msgspec.structs.replace(actor, zones=(again,)))
     assert not supervision.renew_directory(instant=Instant(20), wall=WallMs(20))
-    for actor in ALL_ACTORS[:2]:
+    for actor in REPORTING[:2]:
         supervision.learn(actor)
     assert not supervision.renew_directory(instant=Instant(30), wall=WallMs(30))
     assert cluster_changed(supervision.directory).reports == [new]
@@ -429,9 +429,10 @@ def test_a_seat_has_a_node_name_and_an_actor_name() -> None:
 
 def test_a_cluster_is_settled_only_when_every_seat_listens_and_has_the_directory() -> None:
     """Until then the supervisor keeps polling, because it has a timeout to watch or work to do."""
-    assert not supervision_of(*ALL_ACTORS[:2]).is_settled()
-    supervision = supervision_of(*ALL_ACTORS)
-    for actor in ALL_ACTORS:
+    assert not supervision_of(*REPORTING).is_settled()
+    seats = [*REPORTING, description_of("a/g1")]
+    supervision = supervision_of(*seats)
+    for actor in seats:
         assert not supervision.is_settled()
         supervision.note_version(actor.name, supervision.directory.version)
     assert supervision.is_settled()

@@ -42,7 +42,7 @@ def test_a_gateway_reports_itself_and_all_workers() -> None:
 def test_a_dead_worker_is_down_and_a_trouble_and_has_no_other_series() -> None:
     zone = Zone()
     zone.silence("a/w1", "a/g1", trouble=REFUSED)
-    assert series(zone, "seat_up", "seat") == [("w0", 1), ("w1", 0), ("g0", 1)]
+    assert series(zone, "seat_up", "seat") == [("w0", 1), ("w1", 0), ("g0", 1), ("g1", 0)]
     assert series(zone, "replicas", "seat") == [("w0", 1)]
     assert ("process_silent", "node-1", 1) in series(zone, "trouble", "kind", "subject")
 

@@ -8,12 +8,12 @@ from presence_actors.config import ClusterConfig
 
 def test_a_peer_counts_as_saving_only_after_its_next_save_was_due(monkeypatch):
     slept = []
-    clock = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+    clock = SimpleNamespace(_seats=list, monotonic=lambda: sum(slept), sleep=slept.append)
 
     def reports(*_):
         troubles = {"w0": "full", "w1": "full" if sum(slept) >= 2 else None}
         return {
-            name: SimpleNamespace(disk=SimpleNamespace(trouble=one))
+            name: SimpleNamespace(_seats=list, disk=SimpleNamespace(_seats=list, trouble=one))
             for name, one in troubles.items()
         }
 
@@ -23,6 +23,6 @@ def test_a_peer_counts_as_saving_only_after_its_next_save_was_due(monkeypatch):
     monkeypatch.setattr(cluster, "time", clock)
     monkeypatch.setattr(cluster, "unsaved_records", verdict)
     zone = SimpleNamespace(
-        config=ClusterConfig(data="data"), _generation="1", _inspect_seats=reports
+        _seats=list, config=ClusterConfig(data="data"), _generation="1", _inspect_seats=reports
     )
     assert cluster.Cluster._wait_until_saved(zone) == "unsaved"

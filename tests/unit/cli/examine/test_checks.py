@@ -152,8 +152,9 @@ def test_a_gateway_that_is_nearly_full_gets_a_warning() -> None:
 
 def test_unknown_versions_or_an_older_protocol_in_another_zone_get_a_warning() -> None:
     zone = Zone()
-    zone.change("a/g0", signals=None)
-    assert "unknown at gateway-0" in only_finding(zone)
+    for name in ("a/w0", "a/g0"):
+        zone.change(name, signals=None)
+    assert "unknown at node-0" in only_finding(zone)
     zone = Zone()
     zone.change("a/w0", links=[replace(link("b/w0"), version=11)])
     assert "links with zone b speak the older protocol 11" in only_finding(zone)

@@ -136,7 +136,7 @@ def test_a_file_is_read_as_people_save_it(content):
         ("[settings]\nheartbeat = 1.5", "line 2: heartbeat = 1.5: needs a unit"),
         ("[limits]\nuser_reads = -1", "line 2: user_reads = -1: must be a number"),
         ("[limits]\nuser_reads = 0", "line 2: user_reads = 0: must be from 1 to"),
-        ("nodes = 2\nworkers = 2", "line 2: workers is gone.*CHANGELOG.md#run-nodes"),
+        ("nodes = 2\nworkers = 2", "line 2: workers is gone, since a cluster consists of nodes"),
         ("\n\nreplicas = 3", "line 3: replicas = 3: must be at most nodes = 2"),
         ("proxy = 'all'", "line 1: proxies = 'all': must be a network"),
         ("[settings]\nclient_lease_ms = 60", "line 2: client_lease_ms = 60: must be at least 2 x"),
