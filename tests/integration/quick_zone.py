@@ -18,12 +18,13 @@ QUICK = Knobs(
 
 
 class QuickZone(OneProcessZone):
-    """Each node has all shards. Any token opens everything. `webhook` is a URL and a key."""
+    """A node has all shards by default. Any token opens all. `webhook` is a URL and a key."""
 
     def __init__(
         self,
         *,
         nodes=2,
+        replicas=None,
         knobs=QUICK,
         limits=None,
         abuse=None,
@@ -33,7 +34,7 @@ class QuickZone(OneProcessZone):
     ):
         config = ClusterConfig(
             nodes=nodes,
-            replicas=nodes,
+            replicas=replicas or nodes,
             shards=4,
             port=0,
             metrics_port=None,

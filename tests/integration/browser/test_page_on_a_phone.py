@@ -27,7 +27,7 @@ _DOUBTED = "document.querySelector('#people [data-status=unreachable]')"
 
 async def test_the_page_is_readable_fails_over_and_shows_the_doubt_first(browser_program, tmp_path):
     async with AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(QuickZone())
+        cluster = await stack.enter_async_context(QuickZone(replicas=1))
         page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
         http = await stack.enter_async_context(aiohttp.ClientSession(raise_for_status=True))
         dying = cluster.urls[0].replace("ws://127.0.0.1", "http://localhost")

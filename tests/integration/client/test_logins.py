@@ -16,7 +16,7 @@ async def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
     next_login = mint(user, key=KEY, namespace=namespace)
     token = mint("ann", key=KEY)
     async with (
-        QuickZone(token_key=KEY) as cluster,
+        QuickZone(replicas=1, token_key=KEY) as cluster,
         connect(cluster.urls, lambda: token) as ann,
         connect(cluster.urls[1], next_login) as other,
     ):
@@ -34,7 +34,7 @@ async def test_nothing_of_a_session_passes_to_the_next_login(user, namespace):
 @pytest.mark.slow
 async def test_a_login_in_the_second_of_a_logout_gets_in(gateway):
     async with (
-        QuickZone(token_key=KEY) as cluster,
+        QuickZone(replicas=1, token_key=KEY) as cluster,
         connect(cluster.urls, same_second := mint(ALICE, key=KEY)) as before,
     ):
         events, tokens = before.events(), [same_second]

@@ -42,7 +42,7 @@ async def first(events: AsyncIterator[Any], kind: type, **fields: object) -> Any
 def test_a_permit_opens_a_room_also_at_the_next_gateway_until_it_is_revoked(encoding: str) -> None:
     async def story() -> None:
         async with (
-            QuickZone(token_key=KEY) as cluster,
+            QuickZone(replicas=1, token_key=KEY) as cluster,
             connect(cluster.urls, login(), encoding=encoding) as alice,
         ):
             for bad, reason in [(None, "not join team"), (login(), "aud"), (permit("eve"), "sub")]:

@@ -119,7 +119,7 @@ async def _join_and_ask(url: str, room: str, capsys: pytest.CaptureFixture[str])
 @pytest.mark.slow
 def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
     async def story():
-        async with QuickZone() as cluster, below_prefix(tmp_path, cluster) as url:
+        async with QuickZone(replicas=1) as cluster, below_prefix(tmp_path, cluster) as url:
             for ending in ("", "/", "/ws", "?via=a"):
                 await _join_and_ask(url + ending, "a//b? 100%", capsys)
 
@@ -138,7 +138,7 @@ def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
 )
 async def test_a_path_is_a_prefix_or_the_socket_itself(edits, tmp_path, capsys):
     async with (
-        QuickZone() as cluster,
+        QuickZone(replicas=1) as cluster,
         run_nginx(tmp_path, cluster.urls, edits=edits) as url,
     ):
         await _join_and_ask(f"{url}/live", "lobby", capsys)
@@ -149,7 +149,7 @@ async def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tm
     headers = {"Authorization": "Bearer dev:ann", "Accept": "text/event-stream"}
     door = {"session": "door", "rooms": {"lobby": {}}}
     async with (
-        QuickZone() as cluster,
+        QuickZone(replicas=1) as cluster,
         run_nginx(tmp_path, cluster.urls) as url,
         aiohttp.ClientSession(headers=headers, raise_for_status=True) as http,
         asyncio.timeout(STEP_SECONDS),
@@ -175,7 +175,7 @@ async def test_a_drain_moves_http_sessions_and_event_streams_without_an_event(tm
 @pytest.mark.slow
 async def test_long_polling_leaves_the_draining_gateway_that_it_sticks_to(tmp_path):
     async with (
-        QuickZone() as cluster,
+        QuickZone(replicas=1) as cluster,
         run_nginx(tmp_path, cluster.urls, edits={"least_conn": "ip_hash"}) as url,
         aiohttp.ClientSession(url) as http,
     ):
@@ -201,7 +201,7 @@ async def test_the_longest_urls_and_headers_that_a_gateway_takes_pass_the_proxy(
     headers = [("Authorization", f"Bearer {mint('ann', key=KEY)}")]
     headers += 100 * [("Presence-Permit", mint_permit("ann", key=KEY, users=users[:300]))]
     async with (
-        QuickZone(token_key=KEY) as cluster,
+        QuickZone(replicas=1, token_key=KEY) as cluster,
         run_nginx(tmp_path, cluster.urls) as url,
         aclosing(AsyncBackend(url, key=KEY).changes(users=users[:500])) as events,
         aiohttp.ClientSession(raise_for_status=True) as http,

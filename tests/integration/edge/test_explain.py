@@ -104,7 +104,7 @@ def test_the_command_tells_the_story_and_skips_a_dead_gateway():
             await alice.join("lobby")
             await alice.set_intent("dnd", until=4_000_000_000_000)
             await explained(cluster.urls[2], "intent", "dev-server:x")
-            await cluster.kill_gateway(0)
+            await asyncio.gather(cluster.kill_gateway(0), cluster.workers[0].close())
             urls = ("--url", cluster.urls[0], "--url", cluster.urls[2])
             text, data = await asyncio.gather(
                 presence("explain", "alice", "--as", "bob", *urls, TZ="UTC"),

@@ -35,7 +35,7 @@ async def test_any_page_may_import_the_client_and_ask_whether_it_has_changed(pla
 
 
 async def test_the_origins_of_the_other_gateways_are_allowed_and_no_similar_ones() -> None:
-    async with QuickZone() as cluster, aiohttp.ClientSession() as http:
+    async with QuickZone(replicas=1) as cluster, aiohttp.ClientSession() as http:
         cluster.advertise(["wss://G0.example:443/presence", "ws://g1.example:none"])
         url = cluster.urls[1].replace("ws", "http")
         policy = (await http.head(url)).headers["Content-Security-Policy"]
