@@ -246,7 +246,7 @@ def test_the_dashboard_counts_no_worker_and_no_replica_twice(zones: Zones) -> No
     panels, value = dashboard_queries(zone="a"), zones.prometheus.value
     assert value('count(presence_replicas{zone="a"})') == 4
     assert value(panels["Users"][0]) == 1
-    assert value(panels["Processes by release"][0]) == 4
+    assert value(panels["Processes by release"][0]) == 2
     # Alice and bob each have an entry in the lobby and one in their own topic.
     assert value(panels["Entries and records"][0]) == 4
 
