@@ -2,7 +2,7 @@
 
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.network import Faults
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 
 __all__ = ["Client", "Faults", "SimConfig", "World"]

@@ -13,8 +13,8 @@ from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Identity
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from presence_actors.wire.stock.channels import Turn
 from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.stock.phoenix import PhoenixDialog

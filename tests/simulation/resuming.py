@@ -45,8 +45,8 @@ from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Intent, KeyRange, Patch, Set, Sub, Unset, UserStatus
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
 

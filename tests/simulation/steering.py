@@ -12,8 +12,8 @@ from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session.interface import JoinHappened, LeaveHappened, StatusHappened
 from presence_actors.core.vocabulary import ClientMessage, ServerMessage, Set, StatusFrame, Sub
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import KNOBS
 
 __all__ = [

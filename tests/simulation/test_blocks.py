@@ -23,8 +23,8 @@ from presence_actors.core.events import QueryReceived
 from presence_actors.core.ids import NodeName, RequestId
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub, Unset
 from presence_actors.lab.sim.cluster import network
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import ALL_OVER_MS
 from tests.simulation.test_invisible import (
     ROOMS,

@@ -16,8 +16,8 @@ from presence_actors.core.messages import Said
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Broadcast, Identity, Listen
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 

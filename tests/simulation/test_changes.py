@@ -12,10 +12,10 @@ from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session.interface import UpdateHappened
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan_generator import Options
 from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.shape import SimConfig
 from presence_actors.lab.sim.verdict import Outcome
 from tests.long_runs import seeds, variants
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS

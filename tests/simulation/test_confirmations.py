@@ -26,8 +26,8 @@ from presence_actors.core.replica import disk_writer
 from presence_actors.core.vocabulary import Amend, Err, ErrorCode, Intent, Ok
 from presence_actors.lab.sim.cluster import disks
 from presence_actors.lab.sim.cluster.network import Faults
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.steering import G, W, arrive, asks, home, in_room, statuses, watch
 
 pytestmark = pytest.mark.simulation

@@ -18,8 +18,8 @@ from presence_actors.core.shared.placement import placed_on
 from presence_actors.core.vocabulary import Bye, Intent, StatusFrame
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.network import Faults
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
 from tests.simulation.steering import G, W, arrive, asks, joins, leaves, statuses, watch

@@ -31,8 +31,8 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.lab.sim.cluster import network
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import long_cases
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 

@@ -39,10 +39,10 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.plan import FaultKind, PlannedFault
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (

@@ -17,8 +17,8 @@ from presence_actors.core.session.interface import (
 from presence_actors.core.session.typists import typing_message
 from presence_actors.core.vocabulary import Bye, Intent, Listen, Ok, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import KNOBS
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -16,8 +16,8 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
 

@@ -16,8 +16,8 @@ from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Intent, Ok, Patch, Set, Sub, Unset
 from presence_actors.lab.sim.cluster.network import Disturbed, Faults
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import fresh_seeds, long_cases
 from tests.simulation import resuming
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS

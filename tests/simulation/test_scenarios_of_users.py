@@ -13,8 +13,8 @@ from presence_actors.core.session.interface import InterruptionHappened
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Bye, Intent, Ok, Quality, Set, Unset, UserStatus
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,

@@ -11,8 +11,8 @@ from presence_actors.core.gateway.topics.rooms import RoomView
 from presence_actors.core.ids import NodeName, Topic
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import HORIZON_KNOBS
 from tests.simulation.steering import ROOM, G, W, in_room, joins, watch
 from tests.simulation.test_disks import until_ready

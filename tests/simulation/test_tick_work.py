@@ -9,8 +9,8 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import ClearActivity, Hide, Revoke
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Bye, Hello, Identity, Intent, Set, Sub
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 
 pytestmark = pytest.mark.simulation
 

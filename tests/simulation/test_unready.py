@@ -8,8 +8,8 @@ from presence_actors.core.commands import SetActivity
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Quality, UserStatus
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,

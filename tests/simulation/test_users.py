@@ -18,8 +18,8 @@ from presence_actors.core.vocabulary import (
     Unset,
 )
 from presence_actors.lab.sim.cluster.network import Network
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import variants
 from tests.simulation import test_notifications
 from tests.simulation.phoenix_clients import Guest, GuestWorld

@@ -12,8 +12,8 @@ from presence_actors.core.commands import Publish
 from presence_actors.core.events import ClientTurnedAway
 from presence_actors.core.session.interface import ViewHappened
 from presence_actors.core.vocabulary import Intent, Ok, Quality, Sub, UserStatus
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (

@@ -21,8 +21,8 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.world import Client, World
+from presence_actors.lab.sim.shape import SimConfig
 from tests.stories.stage import STORY_KNOBS
 
 __all__ = ["WorldStage"]

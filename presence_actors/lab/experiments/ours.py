@@ -27,7 +27,7 @@ from presence_actors.lab.experiments.schedule import (
     site_name,
     user_name,
 )
-from presence_actors.lab.sim.cluster.shape import SimConfig
+from presence_actors.lab.sim.shape import SimConfig
 
 __all__ = [
     "Recorder",

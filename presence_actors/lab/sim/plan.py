@@ -16,7 +16,7 @@ import msgspec
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName
 from presence_actors.lab.fault_language import Line
-from presence_actors.lab.sim.cluster.shape import SimConfig
+from presence_actors.lab.sim.shape import SimConfig
 
 __all__ = [
     "COLUMNS",

@@ -51,11 +51,11 @@ from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.disks import Disks, as_strays
 from presence_actors.lab.sim.cluster.network import Frame
 from presence_actors.lab.sim.cluster.process import Process, Ticker
-from presence_actors.lab.sim.cluster.shape import SimConfig
 from presence_actors.lab.sim.cluster.supervisors import Hosts
 from presence_actors.lab.sim.cluster.tcp import LinkFault, Tcp
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan import node_seats
+from presence_actors.lab.sim.shape import SimConfig
 
 __all__ = ["RETRY_MS_MAX", "Fate", "Machines"]
 

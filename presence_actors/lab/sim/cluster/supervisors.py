@@ -44,7 +44,7 @@ from presence_actors.core.messages import Layout
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.network import Network
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.cluster.shape import SimConfig
+from presence_actors.lab.sim.shape import SimConfig
 from presence_actors.links.connection import LinkInfo
 
 __all__ = ["Hosts", "Supervisor"]

@@ -26,7 +26,7 @@ from presence_actors.lab.experiments.schedule import (
     Status,
 )
 from presence_actors.lab.experiments.workload import draw_schedule
-from presence_actors.lab.sim.cluster.shape import SimConfig
+from presence_actors.lab.sim.shape import SimConfig
 
 
 def _frame(status: str, user: str = "u0", *, as_of: int | None = None) -> StatusFrame:
