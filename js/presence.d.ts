@@ -291,6 +291,11 @@ export interface Options {
   device?: string
   /** The initial status of the device. Default: `online`. */
   status?: "online" | "away" | "dnd"
+  /**
+   * A name such as the workspace's. Clients with the same home meet at one gateway, which saves a
+   * cluster work. Default: the token's namespace, if it names one.
+   */
+  home?: string
   /** Whether the client follows its page through reloads, Back and closing. Default: true. */
   lifecycle?: boolean
   /**

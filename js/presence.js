@@ -17,7 +17,7 @@ import { LoggedOut, PresenceError, isInvalid } from "./lib/errors.js"
 import { wrongIntent } from "./lib/given.js"
 import { Handle } from "./lib/handle.js"
 import { ANSWER_MS } from "./lib/heartbeat.js"
-import { roomTopic, userOf, userTopic } from "./lib/names.js"
+import { roomTopic, userOf, userTopic, wrongName } from "./lib/names.js"
 import { followPage } from "./lib/page.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts } from "./lib/requests.js"
@@ -118,7 +118,8 @@ class Client extends Emitter {
       warn: (refusal) => this._handles("link") || this.#warnings.note(refusal),
       onEnd: (code, message) => this.#end(code, message),
     }))
-    const { roomLingerMs, lifecycle } = this.#options
+    const { roomLingerMs, lifecycle, home = "" } = this.#options
+    this._setHome(home)
     if (roomLingerMs !== undefined && !(Number.isInteger(roomLingerMs) && roomLingerMs >= 0)) {
       throw new TypeError("roomLingerMs must be 0 or more whole ms")
     }
@@ -143,6 +144,11 @@ class Client extends Emitter {
   onLink = this._on("link")
   onIntent = this._on("intent")
   onRefused = this._on("refused")
+
+  _setHome(home) {
+    if (typeof home !== "string") throw new TypeError(wrongName("home", home))
+    this.#options.home = home
+  }
 
   get connected() {
     return this._link.isStanding
@@ -443,13 +449,14 @@ class Client extends Emitter {
   // What the connection asks and tells.
 
   #hello() {
-    const { device, status, allowDormant = true } = this.#options
+    const { device, status, home, allowDormant = true } = this.#options
     this.#reportedAt = this.#usedAt
     return {
       device,
       status,
+      home: home || undefined,
       idle_ms: now() - this.#usedAt,
-      caps: ["doubt", "statuses", "confirmed", "own", "prompt", ...(allowDormant ? ["dormant"] : [])],
+      caps: ["doubt", "statuses", "confirmed", "own", "homes", "prompt", ...(allowDormant ? ["dormant"] : [])],
       intent: this.#intentForHello(),
       activities: this.activities._forHello(),
     }

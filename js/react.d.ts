@@ -19,7 +19,9 @@ import type {
 export type Name = string | null | undefined | false
 
 /** The client's options. All but `url` and `token` are read only when it connects. */
-export interface PresenceProviderProps extends Omit<Options, "token"> {
+export interface PresenceProviderProps extends Omit<Options, "token" | "home"> {
+  /** The client's home. Another one does not replace the client, and holds from its next connection. */
+  home?: string | null
   /** The gateways. Other URLs replace the client. Without one, it waits. */
   url: string | string[] | null | undefined
   /** Only another user's string replaces the client. Without one, it waits. */

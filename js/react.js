@@ -364,6 +364,7 @@ class Hub {
   setOptions(options) {
     const isRenewed = typeof options.token === "string" && options.token !== this.#options.token
     this.#options = options
+    this.client?._setHome(options.home ?? "")
     if (!isRenewed) return
     if (this.error) this.#connect()
     else this.client?.setToken(options.token)

@@ -95,8 +95,9 @@ export class Connection {
    * @param {import("../presence.js").Options & { WebSocket: any, random: () => number }} options
    * @param {Owner} owner
    */
-  constructor(urls, { token, WebSocket, random }, owner) {
+  constructor(urls, { token, WebSocket, random, home = "", lifecycle }, owner) {
     this.#gateways = new Gateways(urls, random)
+    if (globalThis.document && lifecycle !== false) this.#gateways.recall(home)
     if (!WebSocket) throw new TypeError("no WebSocket: pass one in the options")
     const { timers, send, shown, isHidden } = (this.#owner = owner)
     this.#random = random
@@ -264,8 +265,9 @@ export class Connection {
    */
   #open(url, isLast) {
     const address = this.#gateways.nextAddress(url)
+    const { via } = this.#gateways
     /** @type {Socket} */
-    const socket = (this.#attempt = new this.#WebSocket(address, SUBPROTOCOL))
+    const socket = (this.#attempt = new this.#WebSocket(via ? `${address}${address.includes("?") ? "&" : "?"}${via}` : address, SUBPROTOCOL))
     socket._steppedAt = now()
     socket._gateway = url
     socket.onopen = () => {
@@ -294,7 +296,7 @@ export class Connection {
       if (token === LATE) return await this.#redialWithToken(socket)
       const session = this.session.forHello(`${token}`, this.#owner.onSessionLapsed)
       const dormant_ms = this.dormancy.ms || undefined
-      socket.send(textOf({ type: "hello", token, ...session, dormant_ms, ...this.#owner.hello() }))
+      socket.send(textOf({ type: "hello", token, ...session, dormant_ms, via: this.#gateways.sent?.via, ...this.#owner.hello() }))
       this.dormancy.isClaimed = !!dormant_ms
       this.link.move("greeted")
       socket._steppedAt = now()
@@ -383,9 +385,15 @@ export class Connection {
    */
   #onLost(socket, loss) {
     const { code, hint, reaction } = loss
+    const gateways = this.#gateways
+    if (hint.via && gateways.turn(hint)) {
+      this.#report(loss, 0, true)
+      return void (this.link.state === "waiting" && this.dial())
+    }
     const retryMs = this.#dialAfter(loss)
     // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
-    this.#gateways.advance(hint.gateways)
+    // A client at its home returns there, since more often it is the connection that broke.
+    if (!gateways.via || hint.code || hint.jitter_ms !== undefined) gateways.advance(hint.gateways)
     const mayHurry = reaction === "ask" ? hint.code === "token_expired" : code !== IDLE && !hint.retry_after_ms
     const dialsNow = mayHurry && this.#cannotWait(hint, socket)
     this.#report(loss, dialsNow ? 0 : retryMs, reaction !== "ask")
@@ -402,6 +410,7 @@ export class Connection {
       this.session.id = undefined
       return this.#dialIn(0)
     }
+    if (loss.reaction === "retry" && !loss.message.startsWith(NO_TOKEN) && this.#gateways.turn(loss.hint)) return this.#dialIn(0)
     const retryMs = this.#dialAfter(loss)
     this.#gateways.advance()
     // An unresponsive gateway may have recovered during the failed attempt.
@@ -523,6 +532,7 @@ export class Connection {
       this.#gateways.pausedUntil = now() + (frame.retry_in_ms ?? 0)
       socket._hint = { jitter_ms: 0, ...frame }
       this.#gateways.add(frame.gateways)
+      this.tokens.isSentOn = !!frame.via
     } else if (socket !== this.#socket) return
     else {
       const isPong = frame.type === "pong"
@@ -541,6 +551,7 @@ export class Connection {
   #fallBack(socket) {
     this.#dropAttempt()
     this.#gateways.url = socket._gateway
+    this.#gateways.via = this.welcome.via ?? ""
     this.#noteStanding()
     this.#heartbeat.resume()
     this.#owner.onLink({ state: "live", resumed: true })
@@ -548,6 +559,7 @@ export class Connection {
 
   #noteStanding() {
     this.#gateways.pausedUntil = 0
+    this.#gateways.sent = undefined
     this.#gateways.startOver()
     this.tokens.noteConnected()
   }

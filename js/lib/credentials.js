@@ -142,6 +142,8 @@ export class Tokens {
   #last
   /** @type {Timer} */
   #timer
+  /** Whether a gateway has accepted the last token, and has sent the client on with it. */
+  isSentOn = false
 
   /**
    * @param {Source} source
@@ -168,7 +170,10 @@ export class Tokens {
    */
   async forHello() {
     this.#greeted = this.#source
+    const { isSentOn } = this
+    this.isSentOn = false
     if (typeof this.#source !== "function") return this.#source
+    if (isSentOn && this.#last) return this.#last
     const token = await within(PATIENCE_MS, this.#fetchNext(), this.#client.timers).catch((error) => {
       if (!this.#last || error instanceof Denied) throw error
       return this.#last

@@ -1,4 +1,6 @@
 // Which gateway a client dials next, and when. A *round* tries each known gateway once.
+//
+// A client with a home first tries the way there. That attempt costs no wait if it fails.
 
 import { now } from "./time.js"
 
@@ -11,6 +13,7 @@ import { now } from "./time.js"
  * @property {number} [retry_in_ms]
  * @property {number} [jitter_ms]
  * @property {string[]} [gateways]
+ * @property {string} [via]
  */
 
 const QUICK_MS = 1_000
@@ -56,6 +59,12 @@ export class Gateways {
   greetingMs = 0
   /** The end of the pause that a gateway has asked for. No wake-up shortens it. */
   pausedUntil = 0
+  /** The query that leads to the client's home at `url`. It serves until an attempt fails. */
+  via = ""
+  /** @type {{ via: string, by: string } | undefined} How a gateway has sent the client on, until the next welcome. */
+  sent
+  /** @type {string | undefined} Where the browser keeps the way home for the next page. */
+  #key
 
   /**
    * @param {string | string[]} urls
@@ -70,13 +79,50 @@ export class Gateways {
   }
 
   /**
-   * Take over a gateway's times, and the gateways that it names.
-   * @param {{ grace_ms?: number, backoff_ms?: number, gateways?: string[] }} welcome
+   * Begin with the way that an earlier page has had, and keep the next one. Most pages are then not sent on.
+   * @param {string} home
    */
-  follow({ grace_ms = Infinity, backoff_ms, gateways }) {
+  recall(home) {
+    this.#key = `presence-actors home ${this.given[0]} ${home}`
+    try {
+      const [url, via] = localStorage.getItem(this.#key)?.split(" ") ?? []
+      if (this.given.includes(url)) [this.url, this.via] = [url, via]
+    } catch {
+      this.#key = undefined // Storage is blocked.
+    }
+  }
+
+  /**
+   * Take over a gateway's times, and the gateways that it names.
+   * @param {{ grace_ms?: number, backoff_ms?: number, gateways?: string[], via?: string }} welcome
+   */
+  follow({ grace_ms = Infinity, backoff_ms, gateways, via = "" }) {
     this.#graceMs = grace_ms
     this.#backoffMsMax = backoff_ms
     this.#learn(gateways)
+    this.via = via
+    try {
+      if (this.#key && via) localStorage.setItem(this.#key, `${this.url} ${via}`)
+      else if (this.#key) localStorage.removeItem(this.#key)
+    } catch {
+      // Storage is full.
+    }
+  }
+
+  /**
+   * Follow a gateway's directions to the client's home, or give that way up after it has failed.
+   * Return whether that has happened, so that the next attempt needs no wait.
+   * @param {Hint} hint
+   */
+  turn({ via, gateways = [], code, jitter_ms }) {
+    if (via && !this.sent) {
+      this.sent = { via, by: this.url }
+      this.url = gateways.map(addressOf).find((url) => this.#urls.includes(url)) ?? this.url
+      this.via = via
+    } else if (this.via && this.#attempts && !code && jitter_ms === undefined) this.advance()
+    else return false
+    this.#attempts = 0
+    return true
   }
 
   /**
@@ -144,7 +190,9 @@ export class Gateways {
    * @param {string[]} [named]
    */
   advance(named) {
-    const [first] = named?.map(addressOf) ?? []
+    // The gateway that has sent the client on takes it if the other cannot be reached.
+    const [first] = this.via && this.sent ? [this.sent.by] : (named?.map(addressOf) ?? [])
+    this.via = ""
     if (this.#urls.includes(first)) return void (this.url = first)
     const count = this.#urls.length
     // Begin later rounds anywhere. Otherwise all clients would return to the same gateway.

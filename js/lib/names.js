@@ -4,7 +4,7 @@ import { wellFormed } from "./values.js"
 
 /**
  * Return what is wrong with a name that is no string.
- * @param {"user" | "room"} kind
+ * @param {"user" | "room" | "home"} kind
  * @param {unknown} name
  */
 export const wrongName = (kind, name) =>

@@ -638,3 +638,15 @@ test("a reload in Strict Mode continues the session, also if the old page unmoun
   assert.deepEqual([bye.linger_ms > 0, hello.resume, others], [true, 2, []])
   await sees("+reloader")
 })
+
+test("a provider's new home keeps the client, and holds from its next connection", async () => {
+  const Link = () => h("p", { "data-testid": "link" }, `${usePresence().connected}`)
+  const at = (home) => appWith({ token: () => sign("alice"), home }, h(Link))
+  const homes = () => said.filter(({ type }) => type === "hello").map(({ home }) => home)
+  const { rerender } = render(at(null))
+  await shows("link", "true")
+  rerender(at("team"))
+  assert.deepEqual(homes(), [undefined])
+  sockets.at(-1).terminate()
+  await eventually(() => assert.deepEqual(homes(), [undefined, "team"]))
+})

@@ -46,12 +46,13 @@ E = TypeVar("E")
 T = TypeVar("T")
 
 
-def connect(
+def connect(  # noqa: PLR0913  # keyword-only options with defaults
     urls: str | Iterable[str],
     token: str | Callable[[], str],
     *,
     device: str = "desktop",
     status: str = "online",
+    home: str | None = None,
     encoding: str = "json",
     knobs: Knobs | None = None,
     timeout_s: float = 10.0,
@@ -60,7 +61,7 @@ def connect(
     """Create a client for use in a ``with`` block; see `presence_actors.connect`.
 
     Raises:
-        UsageError: A URL, the token, the device, the status or the encoding is invalid.
+        UsageError: A URL, the token, the device, the status, the home or the encoding is invalid.
     """
     return PresenceClient(
         asyncio_client.connect(
@@ -68,6 +69,7 @@ def connect(
             _in_thread(token),
             device=device,
             status=status,
+            home=home,
             encoding=encoding,
             knobs=knobs,
             timeout_s=timeout_s,

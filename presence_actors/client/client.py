@@ -131,6 +131,7 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
     *,
     device: str = "desktop",
     status: str = "online",
+    home: str | None = None,
     encoding: str = "json",
     knobs: Knobs | None = None,
     timeout_s: float = 10.0,
@@ -148,6 +149,8 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
             async if it waits for anything. It raises `LoggedOut` to end the client.
         device: The kind of device: ``desktop``, ``mobile``, ``web`` or a custom name.
         status: The initial status of the device: ``online``, ``away`` or ``dnd``.
+        home: A name such as the workspace's. Clients with the same home meet at one gateway, which
+            saves a cluster work. By default it is the token's namespace, if it names one.
         encoding: The frame encoding: ``json``, or ``msgpack``, which is a quarter smaller.
         knobs: The settings for the delays between reconnect attempts.
         timeout_s: The timeout of the first connection. Reconnects are retried forever.
@@ -155,13 +158,14 @@ def connect(  # noqa: PLR0913  # keyword-only options with defaults
         rng: The source of randomness for jitter.
 
     Raises:
-        UsageError: A URL, the token, the device, the status or the encoding is invalid.
+        UsageError: A URL, the token, the device, the status, the home or the encoding is invalid.
     """
     return PresenceClient(
         [urls] if isinstance(urls, str) else list(urls),
         token,
         device=device,
         status=status,
+        home="" if home is None else home,
         encoding=encoding,
         knobs=knobs if knobs is not None else Knobs(),
         timeout_s=timeout_s,
@@ -192,6 +196,7 @@ class PresenceClient:
         *,
         device: str,
         status: str,
+        home: str,
         encoding: str,
         knobs: Knobs,
         timeout_s: float,
@@ -205,7 +210,7 @@ class PresenceClient:
         if not token:
             raise UsageError("the token is empty", remedy="`presence token NAME` creates one")
         static_token = None if callable(token) else token
-        checked(Hello(token=static_token, device=device, status=status))
+        checked(Hello(token=static_token, device=device, status=status, home=home))
         self.urls = urls
         #: The session's state machine. Treat it as read-only.
         self.machine = SessionMachine(
@@ -216,6 +221,7 @@ class PresenceClient:
             rng=rng,
             status=status,
             follows_intent=True,
+            home=home,
         )
         self._timeout_s = timeout_s
         self._request_timeout_s = request_timeout_s
@@ -768,8 +774,8 @@ class PresenceClient:
 
     def _perform(self, effect: SessionEffect) -> None:
         match effect:
-            case OpenConnection(url=url):
-                self._connector.open(url)
+            case OpenConnection(url=url, via=via):
+                self._connector.open(url, via)
             case CloseConnection(code=code, reason=reason, fallback=fallback):
                 self._connector.close(code, reason, fallback=fallback)
             case Say(message=message):

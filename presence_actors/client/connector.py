@@ -32,6 +32,7 @@ from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,
     ErrorCode,
+    Goaway,
     Hello,
     ServerMessage,
     ShowPermit,
@@ -84,8 +85,10 @@ class _Connection:
         *,
         subprotocol: str,
         addresses: list[yarl.URL],
+        via: str,
     ) -> None:
         self.url = url
+        self._via = via
         #: The possible addresses of the socket, the next to try first. Shared by all connections to
         #: this gateway, and empty before the first.
         self._addresses = addresses
@@ -162,7 +165,7 @@ class _Connection:
         """Return the socket at an address, or why there is none."""
         try:
             socket = await http.ws_connect(
-                address,
+                address.extend_query(self._via) if self._via else address,
                 protocols=(self.subprotocol,),
                 # No limit: one frame holds all changes of a tick, and a client that rejected it
                 # would only receive it again.
@@ -275,11 +278,11 @@ class Connector:
         #: What the token function raised to end the session.
         self.logout: LoggedOut | None = None
 
-    def open(self, url: str) -> None:
-        """Connect to a gateway. An already open connection stays open."""
+    def open(self, url: str, via: str = "") -> None:
+        """Connect to a gateway, with `via` added to the query. An open connection stays open."""
         addresses = self._addresses.setdefault(url, [])
         connection = _Connection(
-            url, self._post, subprotocol=self._subprotocol, addresses=addresses
+            url, self._post, subprotocol=self._subprotocol, addresses=addresses, via=via
         )
         connection.post = partial(self._report, connection)
         self._connections.append(connection)
@@ -338,6 +341,8 @@ class Connector:
         """Forget a refused token. If the last one was accepted, let the late one follow it."""
         if isinstance(frame, Err) and frame.code in _REFUSED_TOKEN:
             tokens.last = None
+        elif isinstance(frame, Goaway):
+            tokens.is_sent_on = bool(frame.via)
         elif isinstance(frame, Welcome) and (late := tokens.take_late()) is not None:
             renewal = self._renew(connection, Hello(), tokens, lambda: late)
             connection.renewal = asyncio.create_task(renewal)

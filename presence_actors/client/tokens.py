@@ -35,6 +35,8 @@ class Tokens:
         self._on_logout = on_logout
         #: The token that was shown last, unless a gateway has refused it.
         self.last: str | None = None
+        #: Whether a gateway has accepted `last`, and has sent the client on with it.
+        self.is_sent_on = False
         #: The calls whose token no gateway has been shown.
         self._calls: list[asyncio.Task[str]] = []
         #: The loop time of the latest call, and the earliest of the next.
@@ -56,6 +58,9 @@ class Tokens:
         Raises:
             TimeoutError: The function has not answered.
         """
+        is_sent_on, self.is_sent_on = self.is_sent_on, False
+        if is_sent_on and self.last:
+            return self.last
         # Otherwise a round through dead gateways would ask the app server once for each of them.
         if (now := asyncio.get_running_loop().time()) >= self._call_at:
             self._call(now)

@@ -15,6 +15,7 @@ from presence_actors.core.commands import Command
 from presence_actors.core.contract import DeadlineReached
 from presence_actors.core.entries import Device, Meta
 from presence_actors.core.grants import Permit
+from presence_actors.core.homes import HomePlan
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -29,7 +30,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Roster, Worker, ZoneReport
 from presence_actors.core.stored import ShardKey, StoredRoll, StoredShard
-from presence_actors.core.vocabulary import Broadcast, ClientMessage, Identity, Talk
+from presence_actors.core.vocabulary import Broadcast, ClientMessage, Hello, Identity, Talk
 
 __all__ = [
     "ActRequested",
@@ -187,6 +188,8 @@ class ClientConnected(msgspec.Struct, frozen=True, tag=True):
     identity: Identity
     #: Whether the client only receives. Such a client has no session and needs no heartbeats.
     watches_only: bool = False
+    #: The `hello` that follows, so that a client who belongs elsewhere causes no work here.
+    hello: Hello | None = None
 
 
 class GuestConnected(msgspec.Struct, frozen=True, tag=True):
@@ -352,6 +355,8 @@ class ShedRequested(msgspec.Struct, frozen=True, tag=True):
     spread_ms: int
     #: The URLs that the clients are to try first, in turns.
     to: list[str] = []
+    #: The clients of homes follow this instead.
+    homes: HomePlan | None = None
 
 
 class RefusalSent(msgspec.Struct, frozen=True, tag=True, kw_only=True):

@@ -14,6 +14,7 @@ from typing import Final, NewType
 __all__ = [
     "BACKEND_USER",
     "CONSOLE_USER",
+    "DEFAULT_NAMESPACE",
     "SERVICE_USERS",
     "ConnectionId",
     "Namespace",
@@ -59,6 +60,7 @@ Topic = NewType("Topic", str)
 ConnectionId = NewType("ConnectionId", int)
 RequestId = NewType("RequestId", int)
 
+DEFAULT_NAMESPACE: Final = Namespace("default")
 #: The `sub` of the tokens of the kits and the command line, and that of the console.
 BACKEND_USER: Final = UserId("(backend)")
 CONSOLE_USER: Final = UserId("(console)")

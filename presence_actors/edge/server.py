@@ -30,6 +30,7 @@ from presence_actors.edge.http.pages import Pages
 from presence_actors.edge.http.responses import ErrorResponse, failure, refusal
 from presence_actors.edge.http.turns import Turns
 from presence_actors.edge.routes import Endpoints, bind_routes, upgrade_checks
+from presence_actors.edge.sockets.handover import Handover
 from presence_actors.edge.sockets.listener import (
     FORWARDED_FOR,
     Acceptor,
@@ -228,7 +229,7 @@ class EdgeServer:
         self._acceptor.start()
         self._driver.host.start()
         if self._shared is not None:
-            self._shared.start(accept)
+            self._shared.start(accept, self._handover(self._shared.port))
         _log.info("Listening host=%s port=%d", self._host, port)
         return port
 
@@ -255,6 +256,13 @@ class EdgeServer:
         if self._pool is not None:
             await self._pool.siblings.close()
         await self._driver.verifier.stop()
+
+    def _handover(self, shared_port: int) -> Handover | None:
+        if self._router is None:
+            return None
+        handover = Handover(shared_port, self._endpoints.api.gateway_name, self._router.take_over)
+        self._router.give_away = handover.give
+        return handover
 
     def _protocol_factory(self, runner: web.AppRunner) -> Callable[[], asyncio.BaseProtocol]:
         if runner.server is None:

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from presence_actors.core.grants import Grants, Names
-from presence_actors.core.ids import Namespace
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.wire.validation import ROOM, identifier, room_topic
 
@@ -29,7 +29,6 @@ LIFETIME_RULE: Final = (
 )
 
 AUDIENCE: Final = "presence"
-DEFAULT_NAMESPACE: Final = Namespace("default")
 _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
 )

@@ -81,6 +81,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
         status="away",
         caps=["example"],
     ),
+    "hello-home": Hello(token="dev:alice", caps=["homes"], home="acme", via="route=7&to=g1"),
     "sub": Sub(id=1, topics=["room:lobby", "room:design"], users=["bob", "carol"]),
     "sub-counts": Sub(id=11, topics=["room:lobby"], counts=True),
     "sub-keys": Sub(id=12, topics=["room:hall"], keys=KeyRange(start="b", end="d")),
@@ -243,6 +244,11 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     "message-backend": MessageFrame(topic="room:lobby", event="closing", from_backend=True),
     "pong": Pong(t=1_764_000_060_000, server_ms=WallMs(1_764_000_060_007)),
     "pong-prompt": Pong(t=None, server_ms=WallMs(1_764_000_060_007), prompt=True),
+    "goaway-home": Goaway(
+        reason="this client's home is at another gateway",
+        gateways=["wss://presence.example"],
+        via="route=7&to=g1",
+    ),
     "goaway": Goaway(
         reason="restart",
         in_ms=500,

@@ -17,7 +17,7 @@ import pytest
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.quick_zone import QuickZone
 
-__all__ = ["below_prefix", "run_nginx", "self_signed"]
+__all__ = ["below_prefix", "program", "run_nginx", "self_signed"]
 
 _DOCUMENTS: Final = Path(__file__).parents[2] / "docs"
 _START_SECONDS: Final = 20
@@ -26,7 +26,7 @@ _AROUND: Final = """
 daemon off;
 master_process off;
 pid {folder}/nginx.pid;
-events {{}}
+events {{ worker_connections 4096; }}
 http {{
     access_log {folder}/access.log;
     root {folder}/www;
@@ -59,8 +59,9 @@ async def run_nginx(
     prefix: bool = False,
     tls: tuple[Path, Path] | None = None,
     edits: Mapping[str, str] | None = None,
+    port: int = 0,
 ) -> AsyncIterator[str]:
-    """Run nginx in front of two gateways, and yield their common HTTP URL.
+    """Run nginx in front of gateways, and yield their common HTTP URL.
 
     Args:
         folder: Takes the configuration and the logs.
@@ -68,15 +69,19 @@ async def run_nginx(
         prefix: Whether to apply the documented changes for a path prefix.
         tls: A certificate and its key.
         edits: Further replacements in the configuration.
+        port: The port to listen on; 0 for any free one.
     """
-    port = first_of_free_ports(1)
-    documented = _documented(prefix=prefix)
+    port = port or first_of_free_ports(1)
+    documented = re.sub(  # As in "Move to Ray".
+        r"(.*)127.0.0.1:4000( .*\n)",
+        lambda line: "".join(f"{line[1]}{url.partition('//')[2]}{line[2]}" for url in gateways),
+        _documented(prefix=prefix),
+    )
     certificate = "ssl_certificate {}; ssl_certificate_key {};".format(*tls) if tls else ""
     documented = re.sub(r"(ssl_certificate.*\s+)+", certificate, documented)
     for old, new in {
         "listen 443 ssl": f"listen 127.0.0.1:{port} {'ssl' if tls else ''}",
         "/var/log/nginx/presence.log": f"{folder}/access.log",
-        **{f"127.0.0.1:400{n} ": f"{url.partition('//')[2]} " for n, url in enumerate(gateways)},
         **(edits or {}),
     }.items():
         assert old in documented
@@ -84,7 +89,7 @@ async def run_nginx(
     file = folder / "nginx.conf"
     file.write_text(_AROUND.format(folder=folder, documented=documented))
     process = await asyncio.create_subprocess_exec(
-        _program(), "-p", folder, "-c", file, "-e", folder / "error.log"
+        program("nginx", "nginx-light"), "-p", folder, "-c", file, "-e", folder / "error.log"
     )
     try:
         async with asyncio.timeout(_START_SECONDS):
@@ -113,18 +118,17 @@ def _documented(*, prefix: bool) -> str:
     text = "".join((_DOCUMENTS / name).read_text() for name in ("production.md", "operating.md"))
     blocks: list[str] = re.findall(r"```nginx\n(.*?)```", text, re.DOTALL)
     at_root, added_map, location = blocks
-    at_root = re.sub(r"(.*127.0.0.1:)4000(.*\n)", r"\g<0>\g<1>4001\2", at_root)  # "Move to Ray"
     if not prefix:
         return at_root
     return added_map + re.sub(r"location / \{\n.*\n", location, at_root)
 
 
-def _program() -> str:
-    """Return the path of nginx. If it is missing, fail in CI and skip elsewhere."""
-    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    if program is None:
-        trouble = "needs nginx (nginx-light of Debian)"
+def program(name: str, package: str) -> str:
+    """Return the path of a server. If it is missing, fail in CI and skip elsewhere."""
+    path = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
+    if path is None:
+        trouble = f"needs {name} ({package} of Debian)"
         if os.environ.get("CI") == "true":
             pytest.fail(trouble)
         pytest.skip(trouble)
-    return program
+    return path

@@ -3,6 +3,9 @@
 Behind a proxy, a client that is sent away lands at any gateway, also at her old one. So no round
 relies on where its clients go: each counts anew, and moves a small share. If that does not level
 the gateways, the emptier ones are out of the clients' reach, and ever longer pauses follow.
+
+The clients of homes can be sent to one particular gateway. `homes` plans their moves first, and the
+others level what that leaves.
 """
 
 import heapq
@@ -10,7 +13,9 @@ import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from presence_actors.actors.control.homes import HomePlanner
 from presence_actors.actors.takeover_reports import SeatState
+from presence_actors.core.homes import Home, HomePlan, Way
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 
@@ -40,6 +45,13 @@ _PAUSE_GROWTH: Final = 4
 #: The length of `Shed.to`.
 _URLS_MAX: Final = 16
 
+#: A plan for homes outlasts one round that is left out.
+_PLAN_MS: Final = 40_000
+#: The new clients of one home that all gateways send on in a round, as a share of the mean load,
+#: and that each may send on in any case.
+_REDIRECTS_SHARE: Final = 0.125
+_REDIRECTS_MIN: Final = 64
+
 
 class Shed(NamedTuple):
     """An order for a gateway. The other fields are the arguments of its `shed`."""
@@ -49,12 +61,14 @@ class Shed(NamedTuple):
     spread_ms: int
     #: The URLs that the clients are to try first, in turns. A URL may have several turns.
     to: tuple[str, ...]
+    homes: HomePlan | None = None
 
 
 class Leveller:
     """Plans the rounds. Its state only limits the moves, so a new supervisor may start afresh."""
 
     def __init__(self) -> None:
+        self._homes = HomePlanner()
         self._gateways: list[NodeName] = []
         #: Whether the last round found the gateways uneven.
         self._was_uneven = False
@@ -69,6 +83,10 @@ class Leveller:
         states: Mapping[NodeName, SeatState | None],
         urls: Mapping[NodeName, str],
         now: Instant,
+        *,
+        ways: Mapping[NodeName, Way] | None = None,
+        sizes: Mapping[NodeName, Mapping[Home, int]] | None = None,
+        moves_homeless: bool = True,
     ) -> list[Shed]:
         """Return the orders of this round.
 
@@ -76,8 +94,45 @@ class Leveller:
             states: The state of each gateway of the zone; None if it has not answered.
             urls: The URL that clients have of each gateway.
             now: The time.
+            ways: How a client reaches each gateway, where that is known.
+            sizes: The clients of each home at each gateway.
+            moves_homeless: Whether to level the clients without a home too.
         """
         loads = _loads(states)
+        sizes, homeless = sizes or {}, dict(loads)
+        plans = self._plan_homes(loads, ways or {}, sizes)
+        for name in plans:
+            homeless[name] -= sum(sizes[name].values())
+        orders = self._plan_homeless(loads if moves_homeless else {}, homeless, urls, now)
+        orders = [one._replace(homes=plans.pop(one.gateway, None)) for one in orders]
+        return orders + [Shed(name, 0, _SPREAD_MS, (), plan) for name, plan in plans.items()]
+
+    def _plan_homes(
+        self,
+        loads: dict[NodeName, int],
+        ways: Mapping[NodeName, Way],
+        sizes: Mapping[NodeName, Mapping[Home, int]],
+    ) -> dict[NodeName, HomePlan]:
+        """Return the plan for each gateway that takes homes, and put its outcome into `loads`."""
+        ways = {name: ways[name] for name in loads if name in ways and name in sizes}
+        if len(ways) <= 1 or not any(sizes.values()):
+            return {}
+        placed = self._homes.plan({name: loads[name] for name in ways}, sizes)
+        loads.update(placed.loads)
+        mean = sum(placed.loads.values()) / len(ways)
+        redirects_max = max(_REDIRECTS_MIN, int(_REDIRECTS_SHARE * mean / len(ways)))
+        return {
+            name: HomePlan(ways, placed.places, redirects_max, _PLAN_MS, moves)
+            for name, moves in placed.moves.items()
+        }
+
+    def _plan_homeless(
+        self,
+        loads: Mapping[NodeName, int],
+        homeless: Mapping[NodeName, int],
+        urls: Mapping[NodeName, str],
+        now: Instant,
+    ) -> list[Shed]:
         if not loads:
             self._was_uneven = False
             return []
@@ -87,9 +142,9 @@ class Leveller:
         mean = sum(loads.values()) / len(loads)
         was_uneven, self._was_uneven = self._was_uneven, _is_uneven(loads, mean)
         excess = {
-            name: min(int(load - mean), math.ceil(_SHARE_MAX * load))
+            name: min(int(load - mean), math.ceil(_SHARE_MAX * load), homeless[name])
             for name, load in loads.items()
-            if load - mean > max(_GO_ON * mean, 2)
+            if load - mean > max(_GO_ON * mean, 2) and homeless[name] > 0
         }
         if not excess:
             self._least, self._paused_until, self._pause_ms = None, None, _PAUSE_MS_FIRST

@@ -49,7 +49,7 @@ class Succession:
         }
         self._counts[len(usable)] = now
         config = settings.config
-        if config.nodes_per_machine and usable and not is_changing and self._is_calm():
+        if config.nodes_per_machine and usable and not is_changing and self.is_calm():
             config = sized_for(config, len(usable))
             if config.nodes < settings.config.nodes:
                 awaited = sized_for(config, max(self._counts))
@@ -80,14 +80,12 @@ class Succession:
         return replace(fallback, order=replace(order, number=order.number + 1))
 
     def is_even(self, machines: Mapping[str, Machine]) -> bool:
-        """Return whether a pool is calm, and all its machines have the same number of nodes."""
+        """Return whether this is a pool whose machines all have the same number of nodes."""
         load = Counter(one.host for one in self._supervision.describe())
         counts = {load[at] for at, one in machines.items() if one.is_usable or at in load}
-        return (
-            bool(self._settings.config.nodes_per_machine) and self._is_calm() and len(counts) == 1
-        )
+        return bool(self._settings.config.nodes_per_machine) and len(counts) == 1
 
-    def _is_calm(self) -> bool:
+    def is_calm(self) -> bool:
         """Return whether all nodes answer, and no earlier gateway may still be serving."""
         supervision, directory = self._supervision, self._supervision.directory
         return supervision.is_settled() and not (

@@ -38,9 +38,12 @@ class GatewayState(Context):
         ended: WallMs | None,
         own_worker: NodeName | None,
         limits: AbuseLimits,
+        home_key: bytes,
     ) -> None:
         super().__init__(node, knobs, now, ended)
         self.rng = rng
+        #: The zone's secret for the numbers of homes, of up to 32 bytes.
+        self.home_key = home_key
         #: The URL of each gateway of the zone, sorted by name.
         self.urls: dict[NodeName, str] = {}
         #: The same as `welcome` lists them.

@@ -15,6 +15,7 @@ from presence_actors.core.session.credentials import AGAIN_MS, again_jitter_ms
 from presence_actors.core.vocabulary import (
     CONFIRMED_CAP,
     DOUBT_CAP,
+    HOMES_CAP,
     OWN_CAP,
     STATUSES_CAP,
     CloseCode,
@@ -67,6 +68,8 @@ class ReconnectPolicy:
     clients of a lost gateway would all reconnect at the same moment. A gateway that names a retry
     delay is alive, and ends the backoff.
 
+    A client with a home first tries the way there. That attempt costs no wait if it fails.
+
     Args:
         urls: The gateways to try, in this order. Others are learnt later.
         knobs: The waits, and the grace period until a gateway sends its own.
@@ -100,6 +103,12 @@ class ReconnectPolicy:
         self._rested_at = Instant(0)
         #: Whether the next attempt is that of a wake-up.
         self._is_woken = False
+        #: The query that leads to the client's home at `url`. It serves until an attempt fails.
+        self.via = ""
+        #: The one with which a gateway has sent the client on, until the next welcome.
+        self.sent_via = ""
+        #: That gateway, which takes the client if the other cannot be reached.
+        self._sender: str | None = None
 
     @property
     def urls(self) -> list[str]:
@@ -122,17 +131,19 @@ class ReconnectPolicy:
     def advance(self) -> None:
         """Go on to the next gateway."""
         urls = self.urls
-        self.url = urls[(urls.index(self.url) + 1) % len(urls)]
+        self.url = self._sender or urls[(urls.index(self.url) + 1) % len(urls)]
+        self.via, self._sender = "", None
 
     def follow(self, welcome: Welcome) -> None:
         """Take over a gateway's times, and the gateways that it names."""
         self.grace_ms, self._backoff_ms = welcome.grace_ms, welcome.backoff_ms
+        self.via = welcome.via
         self.learn(welcome.gateways)
 
     def note_connected(self, url: str) -> None:
         """Record an established connection to this gateway, and reset the backoff."""
         self.url, self.attempts, self.refusals = url, 0, []
-        self.paused_until = Instant(0)
+        self.paused_until, self.sent_via, self._sender = Instant(0), "", None
 
     def wake(self, now: Instant) -> Instant:
         """Forget the backoff and the last gateway's warnings, and return when to dial."""
@@ -179,7 +190,15 @@ class ReconnectPolicy:
 
     def note_lost(self, now: Instant, *, drained: bool) -> int:
         """Move on after a lost connection or a failed attempt, and return the wait in ms."""
+        if self.goaway is not None and self.goaway.via and not self.sent_via:
+            return self._go_home(self.goaway)
         wait_ms = self.wait_ms(now, self.goaway, self.error, drained=drained)
+        if self.via and not (drained or self.error):
+            if not self.attempts:
+                return wait_ms  # More often it is the connection that broke, and not the gateway.
+            self.attempts -= 1
+            self.advance()
+            return 0
         if self.error is not None and self.error.retry_after_ms:
             # The second round begins anew, since the first has too little patience for a storm.
             self.attempts, self._first_at = min(self.attempts, len(self.urls)), now
@@ -188,13 +207,22 @@ class ReconnectPolicy:
         # Only a gateway that was in use chooses the next. Otherwise two that drain would send the
         # client back and forth.
         if named and not self.attempts and _with_path(named[0]) in self.urls:
-            self.url = _with_path(named[0])
-        elif self.attempts == len(self.urls) > 1:
+            self.url, self.via = _with_path(named[0]), ""
+        elif self.attempts == len(self.urls) > 1 and not self.via:
             # Begin later rounds anywhere. Otherwise all clients would return to the same gateway.
             self.url = self.urls[int(self._rng.random() * self.attempts)]
         else:
             self.advance()
         return wait_ms
+
+    def _go_home(self, goaway: Goaway) -> int:
+        """Follow a gateway's directions at once. It has answered, so no attempt has failed."""
+        self.goaway = self.error = None
+        self._sender, self.attempts = self.url, 0
+        self.via = self.sent_via = goaway.via
+        named = [url for url in map(_with_path, goaway.gateways[:1]) if url in self.urls]
+        self.url = named[0] if named else self.url
+        return 0
 
     def wait_ms(
         self, now: Instant, goaway: Goaway | None, error: Err | None, *, drained: bool = False
@@ -236,13 +264,14 @@ def _with_path(url: str) -> str:
 class Handshake:
     """Builds each `hello`, and keeps what the last `welcome` assigned to the session."""
 
-    def __init__(self, token: str | None, device: str, *, follows_intent: bool) -> None:
+    def __init__(self, token: str | None, device: str, home: str, *, follows_intent: bool) -> None:
         self.token = token
-        self._device = device
+        self._device, self._home = device, home
         self._caps = [
             DOUBT_CAP,
             STATUSES_CAP,
             CONFIRMED_CAP,
+            HOMES_CAP,
             *([OWN_CAP] if follows_intent else []),
         ]
         self.session: SessionId | None = None
@@ -267,6 +296,8 @@ class Handshake:
         activities: Activities,
         used_at: Instant,
         now: Instant,
+        *,
+        via: str,
     ) -> Hello:
         """Count an attempt and return its hello."""
         self._reported = (status, used_at)
@@ -284,6 +315,8 @@ class Handshake:
             intent=intent,
             caps=self._caps,
             activities=activities,
+            home=self._home,
+            via=via,
         )
 
     def start_anew(self) -> None:

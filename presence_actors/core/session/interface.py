@@ -209,6 +209,8 @@ class OpenConnection(msgspec.Struct, frozen=True, tag=True):
     """
 
     url: str
+    #: A query to add to the URL.
+    via: str = ""
 
 
 class CloseConnection(msgspec.Struct, frozen=True, tag=True):

@@ -157,6 +157,7 @@ class SessionMachine:
         rng: The source of jitter for heartbeats and delays.
         status: The initial status of the device.
         follows_intent: Whether to ask gateways for the user's own intent. `Amend` needs it.
+        home: The name under which clients meet at one gateway.
     """
 
     def __init__(
@@ -169,9 +170,10 @@ class SessionMachine:
         rng: Rng,
         status: str = "online",
         follows_intent: bool = False,
+        home: str = "",
     ) -> None:
         self._gateways = ReconnectPolicy(urls, knobs, rng)
-        self._handshake = Handshake(token, device, follows_intent=follows_intent)
+        self._handshake = Handshake(token, device, home, follows_intent=follows_intent)
         self._clock = ServerClock()
         self._rng = rng
         self._presence = PresenceState()
@@ -396,7 +398,10 @@ class SessionMachine:
         self._used_at = self._used_at or now.instant
         status, intent = self._requests.status, self._requests.intent(now.instant)
         activities = self._activities.for_hello()
-        return [Say(self._handshake.hello(status, intent, activities, self._used_at, now.instant))]
+        hello = self._handshake.hello(
+            status, intent, activities, self._used_at, now.instant, via=self._gateways.sent_via
+        )
+        return [Say(hello)]
 
     def _is_from_fallback(self, event: ConnectionLost | ServerSent) -> bool:
         # Until the new connection opens, only the fallback can produce events.
@@ -603,7 +608,7 @@ class SessionMachine:
             self._phase = Phase.CONNECTING
             self._gateways.begin(now.instant)
             self._next_at = Instant(now.instant + self._gateways.greeting_ms)
-            return [OpenConnection(url=self._gateways.url)]
+            return [OpenConnection(url=self._gateways.url, via=self._gateways.via)]
         if self._phase in (Phase.CONNECTING, Phase.GREETING) and now.instant >= self._next_at:
             if now.instant - self._next_at > _LATE_MS:
                 self._next_at = Instant(now.instant + self._gateways.greeting_ms)

@@ -212,17 +212,18 @@ class Acceptor:
                 self._pause = self._loop.call_later(_PAUSE_S, self.start)
                 return
             accepted.settimeout(0)
-            task = self._loop.create_task(self._set_up(accepted))
+            task = self._loop.create_task(_set_up(accepted, self._protocol))
             self._setup_tasks.add(task)
             task.add_done_callback(self._setup_tasks.discard)
         self._pending_since = now
 
-    async def _set_up(self, accepted: socket.socket) -> None:
-        try:
-            await self._loop.connect_accepted_socket(self._protocol, accepted)
-        except OSError:
-            # The client has already disconnected.
-            accepted.close()
+
+async def _set_up(accepted: socket.socket, protocol: Callable[[], asyncio.BaseProtocol]) -> None:
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(protocol, accepted)
+    except OSError:
+        # The client has already disconnected.
+        accepted.close()
 
 
 class PortRouter:
@@ -265,12 +266,21 @@ class PortRouter:
         self.buffer = bytearray(CLIENT_FRAME_BYTES_MAX)
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
+        #: Passes a connection to another gateway, if it is meant for one, and says so.
+        self.give_away: Callable[[asyncio.Transport, bytes], bool] | None = None
+        self._setup_tasks: set[asyncio.Task[None]] = set()
         #: The retry delays of stock clients that were not admitted, while aiohttp takes over.
         self.refused: dict[asyncio.BaseTransport | None, int] = {}
 
     def __call__(self) -> asyncio.BufferedProtocol:
         """Return the protocol for a new connection."""
         return _Unrouted(self)
+
+    def take_over(self, accepted: socket.socket, data: bytes) -> None:
+        """Route a connection that another gateway has accepted, and from which it has read."""
+        task = asyncio.create_task(_set_up(accepted, partial(_Unrouted, self, data)))
+        self._setup_tasks.add(task)
+        task.add_done_callback(self._setup_tasks.discard)
 
     def close(self) -> None:
         """Abort all connections that are not routed yet."""
@@ -287,9 +297,9 @@ class _Unrouted(asyncio.BufferedProtocol):
 
     __slots__ = ("_data", "_head_complete", "_router", "_timer", "_transport")
 
-    def __init__(self, router: PortRouter) -> None:
+    def __init__(self, router: PortRouter, data: bytes = b"") -> None:
         self._router = router
-        self._data = b""
+        self._data = data
         #: Set once the complete head of a possible upgrade is queued for its check.
         self._head_complete = False
         self._transport: asyncio.Transport | None = None
@@ -302,6 +312,8 @@ class _Unrouted(asyncio.BufferedProtocol):
         self._timer = asyncio.get_running_loop().call_later(
             self._router.head_ms / 1_000, stream.abort
         )
+        if self._data:
+            asyncio.get_running_loop().call_soon(self.buffer_updated, 0)
 
     def get_buffer(self, _size: int) -> bytearray:
         """Return the shared read buffer."""
@@ -317,7 +329,9 @@ class _Unrouted(asyncio.BufferedProtocol):
             if len(data) > CLIENT_FRAME_BYTES_MAX:
                 self._transport.abort()
         elif is_whole(data):
-            if may_be_upgrade(data):
+            if self._router.give_away and self._router.give_away(self._transport, data):
+                self._detach().abort()
+            elif may_be_upgrade(data):
                 self._head_complete = True
                 self._stop_timer()
                 self._router.fair_queue.add_handshake(self._decide, self._expire)

@@ -17,6 +17,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from presence_actors.edge.sockets.handover import Handover
 from presence_actors.edge.sockets.listener import Acceptor, bind, start_listening
 from presence_actors.errors import UsageError
 
@@ -44,12 +45,13 @@ class SharedPort:
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = False
         self._sign: socket.socket | None = None
+        self._handover: Handover | None = None
         # A socket that does not listen gets no connections, but shows whether the port is taken.
         self._bind().close()
 
-    def start(self, accept: Callable[[socket.socket], Acceptor]) -> None:
+    def start(self, accept: Callable[[socket.socket], Acceptor], handover: Handover | None) -> None:
         """Follow the gateway's readiness. `accept` makes the acceptor for a listener."""
-        self._accept = accept
+        self._accept, self._handover = accept, handover
         self.follow()
 
     def stop(self) -> None:
@@ -64,6 +66,8 @@ class SharedPort:
         if self._accept is not None:
             self._timer = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self.follow)
         is_ready = self._accept is not None and self._is_ready()
+        if self._handover is not None:
+            (self._handover.open if is_ready else self._handover.close)()
         if is_ready:
             self._sign = self._sign or self._take_sign(is_shared=True)
         elif self._sign is not None:

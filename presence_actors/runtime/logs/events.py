@@ -20,7 +20,8 @@ MEANINGS: Final = {
     "MachineAvoided": "A machine gets no node, because none could start there.",
     "SuccessorOrdered": "The supervisor is replaced, to resize a pool or to leave its machine.",
     "SuccessorFailed": "Its successor has not started, so it goes on, and tries again.",
-    "ClientsLevelled": "A gateway of a pool sends some clients to emptier ones.",
+    "ClientsLevelled": "A gateway sends some clients to their homes, or to emptier gateways.",
+    "HomesUnreachable": "The public URL leads to no particular gateway, so homes do nothing.",
     "MachineBroken": "A process exits because its state is corrupt. Report this as a bug.",
     "TaskFailed": "A process exits because of an unexpected error. Report this as a bug.",
     # Operators.

@@ -131,7 +131,7 @@ def test_clients_and_commands_work_below_a_prefix(tmp_path, capsys):
 @pytest.mark.parametrize(
     "edits",
     [
-        {"location / ": "location /live/ ", "http://presence;": "http://presence/;"},
+        {"location / ": "location /live/ ", "http://$presence;": "http://presence/;"},
         {"location / {": "location / { rewrite ^/live$ /ws break;"},
     ],
     ids=["the usual prefix", "another name for the socket"],

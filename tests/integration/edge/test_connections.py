@@ -25,7 +25,7 @@ async def test_an_authenticated_client_is_served(play: Play) -> None:
     async with Gateway() as gateway:
         client, connection = await gateway.greet()
         assert gateway.machine.events == [
-            ClientConnected(connection, Identity("default", "alice")),  # type: ignore[arg-type]
+            ClientConnected(connection, Identity("default", "alice"), hello=Hello()),
             ClientSent(connection, Hello()),
         ]
         assert client.socket.protocol == "presence.v1.json"

@@ -19,6 +19,7 @@ from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig
 from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.errors import UsageError
+from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.test_longpoll import joined
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.quick_zone import QUICK
@@ -156,6 +157,28 @@ async def test_clients_that_are_shed_resume_through_the_port() -> None:
             return all(counts) and sum(counts) == sum(one.sessions for one in states) == MANY
 
         await wait_for(are_spread)
+
+
+async def test_a_socket_is_handed_to_the_gateway_that_its_url_names_if_that_is_ready() -> None:
+    async with machine() as zone:
+
+        async def welcoming(query: str) -> set[str]:
+            names = set()
+            for _ in range(MANY // 3):
+                async with zone.http.ws_connect(
+                    f"{zone.url}/ws?{query}", protocols=[SUBPROTOCOL]
+                ) as client:
+                    await client.send_json({"type": "hello", "token": "dev:alice"})
+                    names.add((await client.receive_json(timeout=10))["gateway"])
+            return names
+
+        assert await welcoming("route=7&to=g1") == {"a/g1"}
+        assert await welcoming("to=g9") <= {"a/g0", "a/g1", "a/g2"}
+        zone.gateways[1].drain(0)
+        await zone.gateways[2].kill()
+        assert await welcoming("to=g1") == await welcoming("to=g2") == {"a/g0"}
+        zone.gateways[1].end_drain()
+        assert await welcoming("to=g1") == {"a/g1"}
 
 
 async def test_a_long_poll_session_is_found_from_any_gateway() -> None:

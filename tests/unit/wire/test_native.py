@@ -221,6 +221,7 @@ def test_a_refusal_names_the_request_wherever_it_can(fields: str, request_id: ob
         pytest.param('{"type":"hello","intent":{"status":"busy"}}', id="bad intent in hello"),
         pytest.param('{"type":"hello","device":""}', id="an empty device"),
         pytest.param('{"type":"hello","device":"a\\nb"}', id="a device of two lines"),
+        pytest.param('{"type":"hello","home":"a\\nb"}', id="a home of two lines"),
         pytest.param('{"type":"hello","session":""}', id="an empty session"),
         pytest.param('{"type":"hello","resume":-1}', id="a resume below zero"),
         pytest.param(f'{{"type":"hello","resume":{RESUME_MAX + 1}}}', id="a resume too great"),

@@ -91,6 +91,11 @@ class Admission:
             gateway.send(event.connection, err)
             self._connections.close(event.connection, CloseCode.TOO_MANY, err.message)
         elif isinstance(event, ClientConnected):
+            if event.hello and (
+                goaway := self._connections.homes.redirect(event.identity.namespace, event.hello)
+            ):
+                self._connections.send_on(event.connection, goaway)
+                return
             connection = Connection(
                 event.connection,
                 credentials,
@@ -141,10 +146,11 @@ class Admission:
             reason = "this session has been resumed since"
             self._connections.close(connection.id, CloseCode.REPLACED, reason)
             return
+        connection.home = self._connections.homes.add(identity.namespace, hello)
         gateway.registry.connect(session, connection.id)
         self._permissions.resume(connection, session)
         connection.session, connection.hello_at = session.key, gateway.now
-        self._welcome(connection.id, session)
+        self._welcome(connection.id, session, via=self._connections.homes.way_back(connection.home))
         connection.takes_lists = STATUSES_CAP in hello.caps
         connection.takes_own = OWN_CAP in hello.caps
         if CONFIRMED_CAP in hello.caps:
@@ -203,7 +209,7 @@ class Admission:
         if session is not None:
             self._welcome(connection_id, session)
 
-    def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
+    def _welcome(self, connection_id: ConnectionId, session: Session, *, via: str = "") -> None:
         gateway, knobs = self._gateway, self._gateway.knobs
         ends_at = self._connections.tokens.expiry_of(connection_id)
         welcome = Welcome(
@@ -222,6 +228,7 @@ class Admission:
             token_ms=None if ends_at is None else ends_at - gateway.now.instant,
             backoff_ms=knobs.told_backoff_ms,
             away_ms=knobs.auto_away_ms if knobs.auto_away_ms < 2 * _REPORT_MS else None,
+            via=via,
         )
         gateway.send(connection_id, welcome)
 

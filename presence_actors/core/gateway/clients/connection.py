@@ -12,6 +12,7 @@ from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.sessions.session import SessionKey
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
+from presence_actors.core.homes import Home
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
@@ -79,6 +80,7 @@ class Connection:
         "friends",
         "held",
         "hello_at",
+        "home",
         "id",
         "lease_ms",
         "listening",
@@ -112,6 +114,7 @@ class Connection:
         self.session: SessionKey | None = None
         #: When the `hello` arrived.
         self.hello_at: Now | None = None
+        self.home: Home | None = None
         #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP` and `OWN_CAP`.
         self.takes_doubt = self.takes_lists = self.takes_own = False
         #: Whether it has announced `DORMANT_CAP`, and since when it is dormant.

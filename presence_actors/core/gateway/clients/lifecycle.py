@@ -16,6 +16,7 @@ from presence_actors.core.gateway.clients.broadcasts import Broadcaster
 from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
 from presence_actors.core.gateway.clients.doubts import Doubts
 from presence_actors.core.gateway.clients.friend_lists import FriendLists
+from presence_actors.core.gateway.clients.homes import Homes
 from presence_actors.core.gateway.clients.reminders import Reminders
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
 from presence_actors.core.gateway.clients.watchers import Watchers
@@ -54,6 +55,7 @@ class Connections:
         self.heartbeats = Heartbeats(gateway, self.timer, self.by_id)
         self.reminders = Reminders(gateway, self.timer, self.by_id, self.in_use)
         self.watchers = Watchers(gateway)
+        self.homes = Homes(gateway)
         self.slow_readers = SlowReaderPolicy()
         self.lists = FriendLists(gateway)
         self.doubts = Doubts(gateway, self.lists)
@@ -130,6 +132,8 @@ class Connections:
         if connection is None:
             return
         gateway.quotas.closed(connection.account)
+        if connection.home is not None:
+            self.homes.remove(connection.home)
         self.subscriptions -= connection.subscriptions
         self.lists.forget(connection)
         for topic in connection.rooms:
@@ -160,6 +164,11 @@ class Connections:
         """Close a connection without waiting for the driver. By default it counts as lost."""
         self._gateway.effects.append(CloseClient(connection_id, code, reason))
         self._remove_closed(connection_id, code, reason, ends_session=ends_session)
+
+    def send_on(self, connection_id: ConnectionId, goaway: Goaway) -> None:
+        """Send one client to another gateway. Its session, if any, has its grace period."""
+        self._gateway.effects.append(Deliver([connection_id], goaway))
+        self.close(connection_id, CloseCode.DRAIN, goaway.reason)
 
     def _remove_closed(
         self, connection_id: ConnectionId, code: int, reason: str, *, ends_session: bool = False

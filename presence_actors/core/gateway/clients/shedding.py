@@ -1,4 +1,4 @@
-"""Sends some clients to emptier gateways, and picks only those who will resume unseen.
+"""Sends clients to emptier gateways or to their homes, and only those who will resume unseen.
 
 Those are clients of our own protocol. A guest stays: whether it returns, and states its presence
 again, is up to its app and to whether its page is hidden. So does an event stream, whose reader may
@@ -10,19 +10,19 @@ have opened a dialog, and could not dial.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from typing import Final
 
-from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ShedRequested
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.clients.lifecycle import Connections
 from presence_actors.core.gateway.sessions.session import Announcement
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.ids import ConnectionId
+from presence_actors.core.homes import Home
+from presence_actors.core.ids import ConnectionId, NodeName
 from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.lease import Timer
-from presence_actors.core.vocabulary import CloseCode, Goaway
+from presence_actors.core.vocabulary import Goaway
 
 __all__ = ["Shedding"]
 
@@ -43,6 +43,9 @@ class Shedding:
         self._began = gateway.now.instant
         #: How many clients have been sent away, and how many may have been by now.
         self._sent = self._due = 0
+        #: How many are to go in all. Of those who have yet to: without a home, and by home.
+        self._total = self._homeless = 0
+        self._moves: dict[Home, Counter[NodeName]] = {}
         #: Oldest first, so that a client who has just moved is the last to move again.
         self._candidates: deque[ConnectionId] = deque()
 
@@ -50,7 +53,13 @@ class Shedding:
         """Replace the order."""
         self._order, self._began = order, self._gateway.now.instant
         self._sent = self._due = 0
-        self._candidates = deque(self._connections.by_id)
+        self._connections.homes.follow(order.homes)
+        self._total = self._homeless = order.clients
+        self._moves = {}
+        for home, to, clients in order.homes.moves if order.homes else ():
+            self._moves.setdefault(home, Counter())[to] += clients
+            self._total += clients
+        self._candidates = deque(self._connections.by_id if self._total else ())
         self.timer.wake()
 
     def run_due(self) -> None:
@@ -60,28 +69,34 @@ class Shedding:
         is_closed = connections.drain.reason is not None or connections.has_lapsed
         if is_closed or gateway.upstreams.health.has_silence or elapsed_ms >= spread_ms:
             self._candidates.clear()
-        due = min(order.clients, -(-order.clients * (elapsed_ms + _STEP_MS) // spread_ms))
+        due = min(self._total, -(-self._total * (elapsed_ms + _STEP_MS) // spread_ms))
         self._due = min(due, self._sent + DUE_AT_ONCE)
         for _ in range(min(len(self._candidates), _LOOKS_MAX)):
             if self._sent >= self._due:
                 break
             connection = connections.by_id.get(self._candidates.popleft())
-            if connection is None or connection.hello_at is None:
+            if connection is None or not self._is_wanted(connection):
                 continue
             if self._can_resume(connection):
-                self._send_away(connection.id)
+                self._send_away(connection)
             else:
                 self._candidates.append(connection.id)
-        if self._candidates and self._sent < order.clients:
+        if self._candidates and self._sent < self._total:
             self.timer.wake(gateway.after(_STEP_MS))
         else:
             self._candidates.clear()
 
     def note_ping(self, connection: Connection) -> None:
         """Send away a client that may be dormant, if the step has not found enough others."""
-        is_wanted = self._candidates and self._sent < self._due
-        if is_wanted and connection.may_be_dormant and self._can_resume(connection):
-            self._send_away(connection.id)
+        is_due = self._candidates and self._sent < self._due and connection.may_be_dormant
+        if is_due and self._is_wanted(connection) and self._can_resume(connection):
+            self._send_away(connection)
+
+    def _is_wanted(self, connection: Connection) -> bool:
+        """Return whether the rest of the order covers this client."""
+        if self._connections.homes.is_planned(connection.home):
+            return connection.home in self._moves
+        return self._homeless > 0 and connection.hello_at is not None
 
     def _can_resume(self, connection: Connection) -> bool:
         """Return whether the client is there, will read the `goaway` at once, and has a token.
@@ -102,10 +117,17 @@ class Shedding:
             and (expiry is None or expiry > gateway.after(knobs.grace_connection_ms))
         )
 
-    def _send_away(self, connection_id: ConnectionId) -> None:
-        to = self._order.to
-        urls = [to[self._sent % len(to)]] if to else []
+    def _send_away(self, connection: Connection) -> None:
+        homes, home = self._connections.homes, connection.home
+        if home is not None and homes.is_planned(home):
+            [(gateway, _)] = self._moves[home].most_common(1)
+            self._moves[home][gateway] -= 1
+            if not self._moves[home].total():
+                del self._moves[home]
+            goaway = homes.goaway(home, gateway)
+        else:
+            to, turn = self._order.to, self._order.clients - self._homeless
+            goaway = Goaway(reason=_REASON, gateways=[to[turn % len(to)]] if to else [])
+            self._homeless -= 1
         self._sent += 1
-        goaway = Goaway(reason=_REASON, gateways=urls)
-        self._gateway.effects.append(Deliver([connection_id], goaway))
-        self._connections.close(connection_id, CloseCode.DRAIN, _REASON)
+        self._connections.send_on(connection.id, goaway)

@@ -38,6 +38,7 @@ from presence_actors.core.events import (
     ShedRequested,
     WorkerEvent,
 )
+from presence_actors.core.homes import Way
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Layout
@@ -276,8 +277,8 @@ class Supervisor:
                 return
             reconciler.note_machines(machines)
             is_due = now.instant >= self._level_at and not reconciler.is_changing
-            if is_due and self._succession.is_even(machines):
-                self._level(now.instant)
+            if is_due and self._succession.is_calm():
+                self._level(now.instant, is_even=self._succession.is_even(machines))
         for actor, seats in supervision.actors.items():
             if actor not in self._stopping:
                 self._poll(actor, seats, machines)
@@ -293,7 +294,7 @@ class Supervisor:
         self._publish()
         self._carry_out(self.step)
 
-    def _level(self, now: Instant) -> None:
+    def _level(self, now: Instant, *, is_even: bool) -> None:
         self._level_at = Instant(now + ROUND_MS)
         urls = {one.name: one.url for one in self.supervision.directory.gateways}
         states: dict[NodeName, SeatState | None] = dict.fromkeys(urls)
@@ -304,8 +305,12 @@ class Supervisor:
                 is_draining=view.draining is not None,
                 connections=view.connections,
             )
-        for shed in self._leveller.plan(states, urls, now):
-            self._world.tell(shed.gateway, ShedRequested(shed.clients, shed.spread_ms, [*shed.to]))
+        ways = {name: Way(url) for name, url in urls.items()}
+        sizes = {one.name: one.gateway.home_sizes() for one in self._all_answering("gateway")}
+        for gateway, clients, spread_ms, to, homes in self._leveller.plan(
+            states, urls, now, ways=ways, sizes=sizes, moves_homeless=is_even
+        ):
+            self._world.tell(gateway, ShedRequested(clients, spread_ms, [*to], homes))
 
     def _process_at(self, seat: Seat) -> Process | None:
         process = self._world.processes.get(seat.node_name)

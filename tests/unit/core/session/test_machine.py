@@ -82,7 +82,9 @@ class ConstantRng:
 class Harness:
     """A session machine with a clock that the test controls."""
 
-    def __init__(self, *urls: str, random: float = 0.5, can_renew: bool = False) -> None:
+    def __init__(
+        self, *urls: str, random: float = 0.5, can_renew: bool = False, home: str = ""
+    ) -> None:
         self.rng = ConstantRng(random)
         self.at = 1_000
         self.machine = SessionMachine(
@@ -91,6 +93,7 @@ class Harness:
             device="desktop",
             knobs=KNOBS,
             rng=self.rng,
+            home=home,
         )
 
     def happens(self, event: SessionEvent) -> list[SessionEffect]:
@@ -178,7 +181,7 @@ def test_the_first_connection_sends_hello_and_reports_the_welcome() -> None:
                 token="dev:alice",
                 device="desktop",
                 status="online",
-                caps=["doubt", "statuses", "confirmed"],
+                caps=["doubt", "statuses", "confirmed", "homes"],
             )
         )
     ]
