@@ -70,7 +70,7 @@ from presence_actors.actors.local.state_folder import (
 from presence_actors.actors.ray import actor_factory, connection, guardian, head, machine_tasks
 from presence_actors.actors.release import require_ray, this_release
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings, generation_of
-from presence_actors.config import NO_DATA, ClusterConfig, refuse_separate
+from presence_actors.config import NO_DATA, ClusterConfig, refuse_removed
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.views import GatewayView
@@ -102,7 +102,7 @@ def _of_nodes(method: Callable[_Arguments, None]) -> Callable[_Arguments, None]:
 
     @wraps(method)
     def checked(*arguments: _Arguments.args, **options: _Arguments.kwargs) -> None:
-        refuse_separate(options)
+        refuse_removed(options)
         method(*arguments, **options)
 
     return checked

@@ -17,7 +17,7 @@ from presence_actors.cli.run import (
     recovery,
     serve,
 )
-from presence_actors.config import refuse_separate
+from presence_actors.config import refuse_removed
 from presence_actors.lab.bench import command as bench
 from presence_actors.lab.capacity import command as plan
 from presence_actors.lab.demo import command as demo
@@ -65,7 +65,7 @@ class _Commands(TyperGroup):
             return super().invoke(ctx)
         except Exception as error:
             # Typer's error for an unknown flag has this attribute, and a private class.
-            refuse_separate([getattr(error, "option_name", "")])
+            refuse_removed([getattr(error, "option_name", "")])
             raise
 
 

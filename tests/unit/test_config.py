@@ -144,3 +144,9 @@ def test_knobs_are_loaded_from_the_variables_with_the_prefix_and_checked() -> No
     assert load_knobs(variables, prefix="APP_") == Knobs(client_lease_ms=80_000)
     with pytest.raises(ConfigError, match="client_lease_ms"):
         load_knobs({"PRESENCE_KNOB_CLIENT_LEASE": "1ms"})
+
+
+def test_io_uring_is_refused_with_its_step_and_skipped_where_it_is_stored() -> None:
+    with pytest.raises(UsageError, match=r"io_uring is gone.*CHANGELOG.md#leave-out-io_uring"):
+        ClusterConfig(io_uring=False)
+    assert msgspec.convert({"nodes": 3, "io_uring": False}, ClusterConfig).nodes == 3

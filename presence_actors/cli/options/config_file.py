@@ -19,7 +19,7 @@ from presence_actors.config import (
     Knobs,
     knob_spellings,
     parse_duration,
-    refuse_separate,
+    refuse_removed,
 )
 from presence_actors.errors import ConfigError, UsageError
 
@@ -102,7 +102,7 @@ def find_keys(flag: str, name: str) -> list[str]:
     known = singles | groups
     del known["all"]
     if plain not in known:
-        refuse_separate([plain])
+        refuse_removed([plain])
         remedy = _suggestion(plain, known)
         raise ConfigError(flag, name, f"is not an option, a setting or a limit; {remedy}")
     return known[plain]
@@ -146,7 +146,7 @@ def _key_of(key_path: KeyPath) -> str:
     for known, key in _NAMES[prefix].items():
         if known.replace("_", "") == name.replace("_", ""):
             return key
-    refuse_separate([name])
+    refuse_removed([name])
     if prefix and not rest:
         remedy = f"write a line [{_TABLES[prefix][0]}], and name = value in the lines below it"
     elif (home := next((home for home in _NAMES if parts[-1] in _NAMES[home]), None)) is None:

@@ -390,7 +390,6 @@ OPTIONS: Final = (
     ),
     Option("reads_need_scope", SWITCH, "Allow only app servers to read over HTTP."),
     Option("sockets", choice(SocketLibrary), "Library that serves WebSockets."),
-    Option("io_uring", SWITCH, "Send to many clients in one system call, if the kernel allows it."),
     Option("webhook", TEXT, "URL to notify when a user's status changes, or a trigger fires."),
     Option(
         "webhook_key_file",

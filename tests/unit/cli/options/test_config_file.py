@@ -230,11 +230,11 @@ def test_a_flag_for_separate_workers_and_gateways_names_the_step(words):
 @pytest.mark.slow
 def test_what_show_prints_can_be_fed_back_and_has_no_secret():
     flags = "--nodes 3 --metrics-port off --idp-jwks etc/jwks --idp-issuer i --idp-scope kick "
-    flags += "--knob resend_ms=1500 --no-io-uring --address auto --data none --proxy 10.0.0.0/8"
+    flags += "--knob resend_ms=1500 --address auto --data none --proxy 10.0.0.0/8"
     FILE.write_text(USUAL)
     shown = run_here("config", "show", *flags.split(), PRESENCE_CONFIG=str(FILE)).stdout
     assert "xxxx" not in shown
-    for line in ('resend_ms = "1500ms"', 'link_host = "node"', "io_uring = false", "port = 4100"):
+    for line in ('resend_ms = "1500ms"', 'link_host = "node"', "port = 4100"):
         assert line in shown.splitlines()
     Path("shown.toml").write_text(shown)
     assert run_here("config", "show", "--config", "shown.toml").stdout == shown

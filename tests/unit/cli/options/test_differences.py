@@ -81,7 +81,6 @@ def test_the_named_restart_leaves_no_difference(
     )
     asked = {
         "nodes": 4,
-        "io_uring": False,
         "origin": ["https://a.example", "https://b.example"],
         "metrics_port": "off",
         "knob": ["batch=1s"],
