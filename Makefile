@@ -258,6 +258,9 @@ bench-sizing: $(STAMP)  ## measure what the loss of one node costs (ARGS="--quic
 bench-changes: $(STAMP)  ## scale and restart a cluster with 2,000 clients, and count false events (ARGS="--clients 200")
 	$(BIN)/python -m benchmarks.bench_changes $(ARGS)
 
+bench-interfaces: $(STAMP) node-packages  ## time each feature through each client, kit and route (ARGS="--case typing")
+	$(BIN)/python -m benchmarks.bench_interfaces $(ARGS)
+
 bench-release: $(STAMP)  ## measure confirmed writes beside another installation (ARGS="--beside OTHER")
 	$(BIN)/python -m benchmarks.bench_release $(ARGS)
 
