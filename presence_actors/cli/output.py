@@ -68,6 +68,8 @@ def print_json(value: object) -> None:
 
 
 def _replaced(text: str, replacement: Callable[[str], str]) -> str:
+    if text.isprintable():
+        return text
     return "".join(
         replacement(character)
         if unicodedata.category(character) in _UNSAFE_CATEGORIES and character not in _JOINERS

@@ -248,6 +248,7 @@ class PresenceClient:
         #: Of (topic, owner) and of users.
         self._offers: Batches[tuple[str, int]] = Batches(SUBSCRIPTIONS_PER_CONNECTION_MAX)
         self._subs: Batches[str] = Batches(NAMES_PER_SUB_MAX, of_one_item=(UsageError,))
+        self._room_subs: Batches[str] = Batches(NAMES_PER_SUB_MAX, of_one_item=(UsageError,))
         self._streams: weakref.WeakSet[EventStream[Event]] = weakref.WeakSet()
         self._intent_streams: weakref.WeakSet[EventStream[OwnIntent]] = weakref.WeakSet()
         self._error: Exception | None = None
@@ -720,7 +721,10 @@ class PresenceClient:
         room, machine = self._rooms.get(topic), self.machine
         if room is not None and room.keys == keys and machine.wants_counts(topic) == counts:
             return room
-        await self.ask(Sub(topics=[topic], keys=keys, counts=counts))
+        if keys or counts or machine.wants_counts(topic) is not None:
+            await self.ask(Sub(topics=[topic], keys=keys, counts=counts))
+        else:
+            await self._room_subs.run(self._subscribe_rooms, [topic])
         await self._until(
             lambda: machine.count(topic) is not None if counts else machine.is_synced(topic),
             self._request_timeout_s,
@@ -728,6 +732,9 @@ class PresenceClient:
         )
         self._rooms.setdefault(topic, Room(self, topic)).keys = keys
         return self._rooms[topic]
+
+    async def _subscribe_rooms(self, topics: list[str]) -> None:
+        await self.ask(Sub(topics=[*dict.fromkeys(topics)]))
 
     def _refusal(self, error: Err, what: str) -> PresenceError:
         where = self.machine.inspect().url

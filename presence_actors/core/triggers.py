@@ -15,6 +15,7 @@ from presence_actors.core.instants import WallMs
 __all__ = [
     "ExplainedTrigger",
     "ListedTrigger",
+    "Outcome",
     "TriggerQuestion",
     "TriggerSlice",
     "Wait",
@@ -24,6 +25,13 @@ __all__ = [
 
 #: The user and the kind in the key of a trigger. A shard lists its triggers in their order.
 Place = tuple[str, str]
+
+
+class Outcome(enum.StrEnum):
+    """Why a trigger has ended."""
+
+    ACCEPTED = "accepted"
+    CANCELLED = "cancelled"
 
 
 class Wait(enum.StrEnum):

@@ -7,6 +7,7 @@ from presence_actors.core.replica.records.erasure import receipt
 from presence_actors.core.shared import rules, triggers
 from presence_actors.core.shared import rules as markers
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
+from presence_actors.core.triggers import Outcome
 from presence_actors.core.values import (
     Goodbye,
     IntentValue,
@@ -161,7 +162,7 @@ _ARMED = [
         ("seat-0", "007", "room:table"),
     )
 ]
-_POSTED = triggers.ended(_ARMED[3], triggers.Outcome.ACCEPTED, AT + 15_009, "left", AT + 5)
+_POSTED = triggers.ended(_ARMED[3], Outcome.ACCEPTED, AT + 15_009, "left", AT + 5)
 CHANGES_WITH_TRIGGERS = [
     ShardChanges(
         KEY,

@@ -146,7 +146,7 @@ def join(  # noqa: PLR0913  # each is an option
     bearer = token or token_factory(me, gateways.key, namespace)
 
     async def run() -> None:
-        from presence_actors.cli.act.rendering import entries_table
+        from presence_actors.cli.act.listing import entries_table
 
         async with connected(gateways.urls, bearer, device=device, status=status) as client:
             events = client.events()
@@ -173,7 +173,7 @@ def who(
     """List the current members of a room, over HTTP."""
     import msgspec
 
-    from presence_actors.cli.act.rendering import entries_table
+    from presence_actors.cli.act.listing import entries_table
     from presence_actors.core.effects import TopicAnswer
 
     gateways = find_gateways(url, key_file, zone)
@@ -209,7 +209,8 @@ async def _print_events(
     events: AsyncIterator[Event], seconds: float | None, *, as_json: bool = False
 ) -> None:
     """Print each event until the time is up."""
-    from presence_actors.cli.act.rendering import clock, event_fields, line_of
+    from presence_actors.cli.act.listing import clock
+    from presence_actors.cli.act.rendering import event_fields, line_of
     from presence_actors.client import Status
 
     #: {user: the last status line printed for that user}.

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
-from rich.table import Table
 
-from presence_actors.cli.output import clean, table
+from presence_actors.cli.act.listing import Listing, clock, format_meta
+from presence_actors.cli.output import clean
 from presence_actors.client import (
     Connected,
     Count,
@@ -31,13 +29,10 @@ from presence_actors.client import (
 from presence_actors.core.attempts import Refusal, Webhook
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
-from presence_actors.core.shared.triggers import Outcome
-from presence_actors.core.triggers import Wait, describe_wait
+from presence_actors.core.triggers import Outcome, Wait, describe_wait
 from presence_actors.core.vocabulary import Entry
 
 __all__ = [
-    "clock",
-    "entries_table",
     "event_fields",
     "explanation_lines",
     "line_of",
@@ -48,15 +43,6 @@ _REF_CHARACTERS: Final = 6
 _OUTCOMES: Final[dict[str, str]] = {
     Outcome.ACCEPTED: "fired; the backend accepted it",
 }
-
-
-def clock(wall_ms: int | None) -> str:
-    """Format a timestamp in local time, with the date unless it is today."""
-    if wall_ms is None:
-        return ""
-    then = time.localtime(wall_ms / 1000)
-    today = time.strftime("%F") == time.strftime("%F", then)
-    return time.strftime("%T" if today else "%F %T", then)
 
 
 def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each kind of event
@@ -96,58 +82,25 @@ def event_fields(event: Event) -> dict[str, object]:
     return {"event": type(event).__name__.lower(), **msgspec.structs.asdict(event), **derived}
 
 
-def statuses_table(statuses: Mapping[str, Status]) -> Table:
+def statuses_table(statuses: Mapping[str, Status]) -> Listing:
     """Return a table of users and their statuses."""
-    result = _table("user", "status", "devices", "since", "")
+    rows = []
     for user, status in statuses.items():
-        parts = _status_parts(status)
-        result.add_row(
-            clean(user),
-            parts[0],
-            clean(", ".join(status.devices)),
-            clock(status.since),
-            clean("  ".join(parts[1:])),
+        word, *details = _status_parts(status)
+        rows.append(
+            [user, word, ", ".join(status.devices), clock(status.since), "  ".join(details)]
         )
-    return result
-
-
-def entries_table(entries: Iterable[Entry], unreachable: Iterable[str] = ()) -> Table:
-    """Return a table of the devices in a room."""
-    unreachable_refs = set(unreachable)
-    entries = sorted(entries, key=lambda entry: (entry.key, entry.since, entry.ref))
-    result = _table("user", "status", "device", "since", "meta")
-    if any(entry.profile for entry in entries):
-        result.add_column("profile", overflow="fold")
-    for entry in entries:
-        result.add_row(
-            clean(entry.key),
-            "unreachable" if entry.ref in unreachable_refs else entry.shown,
-            clean(entry.device),
-            clock(entry.since),
-            clean(_format_meta(entry.meta)),
-            *([clean(_format_meta(entry.profile))] if entry.profile else []),
-        )
-    return result
-
-
-def _table(*columns: str) -> Table:
-    result = table(None, *columns)
-    result.box, result.pad_edge, result.header_style = None, False, "bold"
-    return result
+    return Listing(["user", "status", "devices", "since", ""], rows)
 
 
 def _format_entry(entry: Entry) -> str:
-    parts = [f"{entry.key} ({entry.device}) is {entry.shown}", _format_meta(entry.meta)]
+    parts = [f"{entry.key} ({entry.device}) is {entry.shown}", format_meta(entry.meta)]
     return clean("  ".join([*filter(None, parts), *_labelled("profile", entry.profile)]))
-
-
-def _format_meta(meta: Mapping[str, object]) -> str:
-    return json.dumps(msgspec.to_builtins(meta), ensure_ascii=False) if meta else ""
 
 
 def _labelled(label: str, fields: Mapping[str, object]) -> list[str]:
     """Return the fields as JSON, whose quotes keep a user's text apart from ours; or nothing."""
-    return [f"{label} {_format_meta(fields)}"] if fields else []
+    return [f"{label} {format_meta(fields)}"] if fields else []
 
 
 def _status_parts(status: Status) -> list[str]:
@@ -222,7 +175,7 @@ def _activities(explanation: Explanation) -> Iterator[str]:
     yield from _labelled("Shown with the activities", explanation.shown.activities)
     for one in explanation.activities:
         yield (
-            f"Activity of the backend: {_format_meta({one.name: one.data})} "
+            f"Activity of the backend: {format_meta({one.name: one.data})} "
             f"until {clock(one.until)}{', also while offline' if one.offline else ''}; "
             f"{'shown' if one.is_shown else 'not shown'}."
         )

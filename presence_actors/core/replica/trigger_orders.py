@@ -17,7 +17,6 @@ from presence_actors.core.replica.records.durable import DurableRecords
 from presence_actors.core.replica.writer import Writer
 from presence_actors.core.shared.rules import changed_at, is_on
 from presence_actors.core.shared.triggers import (
-    Outcome,
     TriggerValue,
     armed,
     ended,
@@ -25,6 +24,7 @@ from presence_actors.core.shared.triggers import (
     nameless_key,
     trigger_in,
 )
+from presence_actors.core.triggers import Outcome
 from presence_actors.core.vocabulary import ErrorCode
 
 __all__ = ["TriggerOrders"]

@@ -19,7 +19,6 @@ outranks what another replica makes of an older, armed copy.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import filterfalse
@@ -41,11 +40,11 @@ from presence_actors.core.shared.rules import (
     rule_key,
 )
 from presence_actors.core.stored import StoredShard
+from presence_actors.core.triggers import Outcome
 
 __all__ = [
     "Absence",
     "NamelessValue",
-    "Outcome",
     "TriggerValue",
     "absence_in",
     "armed",
@@ -69,13 +68,6 @@ __all__ = [
 
 _SEPARATOR: Final = "\x1f"
 _IN_ROOMS: Final = (TRIGGER, PROGRESS)
-
-
-class Outcome(enum.StrEnum):
-    """Why a trigger has ended."""
-
-    ACCEPTED = "accepted"
-    CANCELLED = "cancelled"
 
 
 #: The outcome with which releases up to 0.5.0 ended a trigger whose webhook had failed for days.

@@ -364,6 +364,26 @@ async def test_watches_that_begin_together_share_their_permit_and_their_frames(p
         await case.take({"expect": {"fetches": [1, 1], "sent": {"sub": [{}] * 24}}})
 
 
+async def test_rooms_that_are_observed_together_share_their_frames(play) -> None:
+    async with Case() as case:
+        rooms = await asyncio.gather(*(case.client.observe(f"r{n % 90}") for n in range(100)))
+        assert all(room.who() for room in rooms)
+        await case.take({"expect": {"sent": {"sub": [{}] * 2}}})
+
+
+async def test_a_forbidden_or_cancelled_room_does_not_fail_those_that_began_with_it(play) -> None:
+    async with Case() as case:
+        closed = next(topic for topic in CLOSED if topic.startswith("room:"))
+        first, *others = (
+            asyncio.create_task(case.client.observe(room)) for room in ("a", "b", closed, "c")
+        )
+        await asyncio.sleep(0)
+        first.cancel()
+        await asyncio.wait(others)
+        assert [*map(outcome, others)] == ["ok", "failed", "ok"]
+        assert case.gateway.accepted == {"sub room:b", "sub room:c"}
+
+
 async def test_a_forbidden_or_cancelled_watch_does_not_fail_those_that_began_with_it(play) -> None:
     async with Case() as case:
         first, *others = (

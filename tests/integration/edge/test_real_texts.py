@@ -19,7 +19,7 @@ import pytest
 import yarl
 
 from presence_actors import connect
-from presence_actors.cli.act.rendering import entries_table
+from presence_actors.cli.act.listing import entries_table
 from presence_actors.cli.output import console
 from presence_actors.config import Knobs
 from presence_actors.errors import PresenceError, UsageError

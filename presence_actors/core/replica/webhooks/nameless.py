@@ -19,7 +19,8 @@ from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Stage
 from presence_actors.core.shared.rules import is_on
-from presence_actors.core.shared.triggers import NamelessValue, Outcome, ended, nameless_in
+from presence_actors.core.shared.triggers import NamelessValue, ended, nameless_in
+from presence_actors.core.triggers import Outcome
 from presence_actors.core.values import LeaveReason
 
 __all__ = ["Nameless", "NamelessTriggers"]

@@ -37,7 +37,6 @@ from presence_actors.core.shared.returns import Hold, News, Trace
 from presence_actors.core.shared.rules import ALL, Markers, is_trigger
 from presence_actors.core.shared.triggers import (
     Absence,
-    Outcome,
     TriggerValue,
     ended,
     is_owed,
@@ -48,6 +47,7 @@ from presence_actors.core.shared.triggers import (
 from presence_actors.core.triggers import (
     ExplainedTrigger,
     ListedTrigger,
+    Outcome,
     TriggerQuestion,
     TriggerSlice,
     Wait,

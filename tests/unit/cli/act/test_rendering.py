@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from rich.console import Console
 
-from presence_actors.cli.act.rendering import entries_table, event_fields, line_of, statuses_table
+from presence_actors.cli.act.listing import entries_table
+from presence_actors.cli.act.rendering import event_fields, line_of, statuses_table
 from presence_actors.client.events import Join, Status
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
