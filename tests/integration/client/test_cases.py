@@ -89,8 +89,8 @@ class Gateway(Connector):
         text = json.dumps(frame)
         self.socket.inbox.put_nowait(aiohttp.WSMessage(aiohttp.WSMsgType.TEXT, text, None))
 
-    def open(self, url: str) -> None:
-        super().open(url)
+    def open(self, url: str, via: str = "") -> None:
+        super().open(url, via)
         self._connections[-1]._dial = self._dial
 
     async def _dial(self, _http) -> Socket | str:
