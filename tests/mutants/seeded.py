@@ -456,7 +456,7 @@ MUTANTS: Final = (
     Mutant(
         "attach again on every beat while the own worker is not synced",
         "presence_actors/core/gateway/upstream/workers.py",
-        "if is_retiring else best == self.own",
+        "if is_retiring else best == preferred",
         "if is_retiring else True",
         "tests/unit/core/gateway/upstream/test_upstreams.py",
         "own_worker",
@@ -565,7 +565,7 @@ MUTANTS: Final = (
     Mutant(
         "show unreachable devices of invisible users",
         "presence_actors/core/gateway/topics/rooms.py",
-        " or self._hides(row):",
+        " and not (invisible and self._hides(row)):",
         ":",
         "tests/simulation/test_invisible.py",
         "behind_a_cut",
@@ -773,31 +773,33 @@ MUTANTS: Final = (
     Mutant(
         "show nothing while a server is silent",
         "presence_actors/core/gateway/topics/statuses.py",
-        "        return marked(self._intent_expiry.aged(view.topic, status), upstream.health.mark)",
-        "        return StatusFrame(user=user, status=UserStatus.UNKNOWN) if self.mark else status",
+        "        if status.devices:\n"
+        "            return status\n"
+        "        return marked(self._intent_expiry.aged(view.topic, status), health.mark)",
+        "        return StatusFrame(user=view.user, status=UserStatus.UNKNOWN) if self.mark else status",
         _PROMISE,
         "a-late-link-between-two-machines",
     ),
     Mutant(
         "show a backend's activity of an invisible user",
         "presence_actors/core/shared/user_status.py",
-        "if one.offline and one.until > wall], ())",
-        "if (one.offline or intent.status == 'invisible') and one.until > wall], ())",
+        "if one.offline and one.until > wall]",
+        "if (one.offline or intent.status == 'invisible') and one.until > wall]",
         _PROMISE,
         "a-late-link-between-two-machines",
     ),
     Mutant(
         "show a device's activity of a hidden user",
         "presence_actors/core/shared/user_status.py",
-        "if one.offline and one.until > wall], ())",
-        "if one.offline and one.until > wall], [decode_entry(row.value) for row in live])",
+        "activities=_joined(timed, ()),",
+        "activities=_joined(timed, [decode_entry(row.value) for row in entries if row.status]),",
         _PROMISE,
         "a-late-link-between-two-machines",
     ),
     Mutant(
         "mark everything while a server is silent",
         "presence_actors/core/gateway/upstream/health.py",
-        "or reach.holders.get(holder)",
+        "or reach.holders.get(NodeId(entry.holder))",
         "or max(reach.holders.values(), default=None)",
         _PROMISE,
         "marks_no_user",
@@ -1862,7 +1864,7 @@ MUTANTS: Final = (
     Mutant(
         "send a room's true times after a block",
         "presence_actors/core/gateway/topics/publishing.py",
-        "if self._topics.lifted:",
+        "if topics.lifted:",
         "if False:",
         _TIMES,
         "never_left",

@@ -250,7 +250,9 @@ def test_i7_reports_leaves_of_present_users(swarm: Swarm, monkeypatch: pytest.Mo
     monkeypatch.setattr(GatewayLiveness, "sweep", hasty)
     monkeypatch.setattr(Reachability, "is_calm", lambda *_: False)
     # Otherwise the gateway's refutation would arrive before a leave is published.
-    monkeypatch.setattr(PublishSchedule, "add", lambda own, view, **_: own.hurry(view.topic))
+    monkeypatch.setattr(
+        PublishSchedule, "add_all", lambda own, views: [own.hurry(one.topic) for one in views]
+    )
     messages = pass_time(swarm, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 

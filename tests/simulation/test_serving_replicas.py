@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -12,11 +13,12 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import user_topic
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, GossipPromise
 from presence_actors.core.replica.peers.gossip import Gossip
+from presence_actors.core.session.interface import MessageCame
 from presence_actors.core.shared.placement import members_of, serving_replicas, shard_of
-from presence_actors.core.vocabulary import Bye, Intent, Ok, Set, Sub
+from presence_actors.core.vocabulary import Bye, Intent, Listen, Ok, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
-from tests.simulation.steering import asks, statuses, watch
+from tests.simulation.steering import ROOM, asks, statuses, watch
 from tests.simulation.zone_traffic import Crossings
 
 pytestmark = pytest.mark.simulation
@@ -59,10 +61,12 @@ def replicas_for(world, user):
     return serving, next(one for one in members_of(shard, layout) if one != serving)
 
 
-def attachments(world, nodes=4):
-    return {
-        tuple(one.worker for one in world.gateway(n).inspect().attachments) for n in range(nodes)
-    }
+def workers_at(world, gateway):
+    return tuple(one.worker for one in world.gateway(gateway).inspect().attachments)
+
+
+def attachments(world):
+    return {workers_at(world, gateway) for gateway in range(4)}
 
 
 def elsewhere(worker):
@@ -102,9 +106,8 @@ def test_a_gateway_at_the_spare_gets_changes_at_once():
     ann, friend = world.client("ann", gateways=[there]), watch(world, [here], users=["ann"])
     world.cut([f"a/g{here}"], [serving])
     world.run(4_000)
-    assert spare in {one.worker for one in world.gateway(here).inspect().attachments}
     shard = shard_of(user_topic("default", "ann"), shards=SHARDS)
-    assert world.gateway(here).inspect().attachments[shard].worker == spare
+    assert workers_at(world, here)[shard] == spare
     for status in ["away", "online"] * 4:
         ann.ask(Set(status=status))
         world.run(60)
@@ -132,6 +135,29 @@ def test_the_loss_of_a_serving_replica_loses_no_confirmed_write_and_no_change(af
     world.run(3_000)
     friend = watch(world, [int(spare[-1])], users=["ann", *same[:2]], topics=[])
     assert [statuses(friend, one)[-1] for one in ["ann", *same[:2]]] == ["dnd", "offline", "away"]
+
+
+def test_messages_come_once_while_all_gateways_return_to_the_serving_replica():
+    world = cluster()
+    layout = world.supervisors["a"].layout
+    serving = serving_replicas(layout, shards=SHARDS)[shard_of(f"default/{ROOM}", shards=SHARDS)]
+    others = [number for number in range(4) if f"a/w{number}" != serving]
+    speakers = [world.client(f"ann{number}", gateways=[others[number % 3]]) for number in range(12)]
+    for one in speakers:
+        one.ask(Set(topic=ROOM, meta={}))
+    bob = world.client("bob", gateways=[others[0]])
+    bob.ask(Listen(topic=ROOM))
+    world.run(1_000)
+    world.kill(serving, restart_after_ms=2_500)
+    world.run(2_400)
+    assert not any(serving in one for one in map(partial(workers_at, world), others))
+    for number in range(1_000):
+        speakers[number % 12].ask(Speak(topic=ROOM, event="line", payload=number))
+        world.run(3)
+    world.run(100)
+    assert all(serving in one for one in map(partial(workers_at, world), others))
+    heard = [one.frame.payload for _, one in bob.told if isinstance(one, MessageCame)]
+    assert sorted(heard) == [*range(1_000)]
 
 
 def test_the_serving_replica_sends_the_webhooks_and_the_spare_takes_over():

@@ -216,8 +216,8 @@ class Broadcaster:
 
     def _fan_out(self, broadcast: Said, *, exclude: ConnectionId | None) -> None:
         upstream = self._gateway.upstreams.of(broadcast.topic)
-        now = self._gateway.now
-        if upstream.attached and self._outbound_quota.take(size_of([broadcast]), now.instant):
+        now = self._gateway.now.instant
+        if upstream.takes_broadcasts(now) and self._outbound_quota.take(size_of([broadcast]), now):
             self.batches.setdefault(upstream.shard, []).append(broadcast)
         else:
             self.counts["kept_here"] += 1
@@ -226,11 +226,13 @@ class Broadcaster:
     def on_broadcasts(self, sender: NodeId, message: Broadcasts) -> None:
         """Deliver the broadcasts of other gateways, if they come from the attached replica."""
         upstream = self._gateway.upstreams.at(message.shard)
-        if upstream is None or not upstream.attached or upstream.node != sender:
+        if not (
+            said := upstream and upstream.heard(sender, message.said, self._gateway.now.instant)
+        ):
             return
-        self.counts["dropped" if self.is_flooded else "heard"] += len(message.said)
+        self.counts["dropped" if self.is_flooded else "heard"] += len(said)
         if not self.is_flooded:
-            self._deliver(message.said, exclude=None)
+            self._deliver(said, exclude=None)
 
     def _deliver(self, batch: Iterable[Said], *, exclude: ConnectionId | None) -> None:
         subscriptions = self._gateway.subscriptions
@@ -272,7 +274,13 @@ class Broadcaster:
         batches, self.batches = self.batches, {}
         for shard, batch in batches.items():
             upstream = self._gateway.upstreams.at(shard)
-            if upstream is not None and upstream.attached and upstream.worker is not None:
+            if (
+                upstream
+                and upstream.worker
+                and upstream.takes_broadcasts(self._gateway.now.instant)
+            ):
+                if upstream.overlap is not None:
+                    upstream.overlap.note_own(batch)
                 yield upstream.worker, Broadcasts(shard, batch)
 
 

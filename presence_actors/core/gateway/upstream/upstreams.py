@@ -20,6 +20,7 @@ from crdt import Row
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.beats import Beats
+from presence_actors.core.gateway.upstream.overlap import Overlap
 from presence_actors.core.gateway.upstream.restart import Restart
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.workers import Workers, WorkerState
@@ -218,6 +219,10 @@ class Upstreams:
             return False
         attaching = sum(bool(one.worker) and one.reach_received_at is None for one in self.by_shard)
         room = max(0, max(1, len(self.by_shard) // _WAVES) - attaching)
+        for upstream in planned[:room]:
+            if upstream.attached and upstream.node is not None:
+                now, span_ms = self._context.now.instant, self._context.knobs.peer_silence_ms
+                upstream.overlap = Overlap(upstream.node, now, span_ms=span_ms)
         for upstream in (*late, *planned[:room]):
             if (name := upstream.worker) is not None:
                 self.workers[name].left.add(upstream.shard)

@@ -10,7 +10,8 @@ change their replicas. After three outages in a row, a machine's fault lasts unt
 steady a minute.
 
 A shard that has lost all its replicas has its data again once it may open from the files. That
-takes more than half of the machines, and each one on which a replica has lately gone on alone.
+takes more than half of the machines, and each one on which a replica has lately gone on alone. A
+machine whose node has been replaced may have done so, until its loss is certain.
 """
 
 from __future__ import annotations
@@ -24,7 +25,16 @@ from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Fate, Machines
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import RunPlan, is_gateway
-from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, READY, RESTART, Cut, Record
+from presence_actors.lab.sim.promise.judge import (
+    ALL,
+    CERTAIN_MS,
+    FRESH_MS,
+    NEVER,
+    READY,
+    RESTART,
+    Cut,
+    Record,
+)
 from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]
@@ -223,8 +233,11 @@ class Troubles:
             del alone[there]
         removed = {at for at, fate in world.fates.items() if fate is Fate.REMOVED}
         machines = {*machines_of(self._plan, zone)} - removed - {*world.absent}
-        running = {world.place_of(one) for one in world.workers_of(zone) if one.alive}
-        return running >= alone.keys() and 2 * len(running & machines) > len(machines)
+        workers = [one for one in world.workers_of(zone) if one.alive]
+        running = {*map(world.place_of, workers)}
+        young = {one.name for one in workers if now - world.started_ms[one.node] < CERTAIN_MS}
+        needed = alone.keys() | (young & machines)
+        return running >= needed and 2 * len(running & machines) > len(machines)
 
     def _voters(self, machines: Sequence[NodeName]) -> list[set[NodeName]]:
         """Return a zone's machines: all, those with its workers, and those that had them before.

@@ -654,8 +654,8 @@ def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() ->
     stage.ticks()
     before = stage.machine.maps()[PRESENCE].log_position
     assert forwarded(stage, G0) == [
-        (name_of(W1), BROADCASTS),
-        (name_of(W2), BROADCASTS),
+        (name_of(W1), Broadcasts(SHARD, BROADCASTS.said, source=G0)),
+        (name_of(W2), Broadcasts(SHARD, BROADCASTS.said, source=G0)),
         (name_of(G1), Broadcasts(SHARD, BROADCASTS.said[:1])),
     ]
     assert stage.machine.maps()[PRESENCE].log_position == before
