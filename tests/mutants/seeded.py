@@ -776,7 +776,7 @@ MUTANTS: Final = (
         "        if status.devices:\n"
         "            return status\n"
         "        return marked(self._intent_expiry.aged(view.topic, status), health.mark)",
-        "        return StatusFrame(user=view.user, status=UserStatus.UNKNOWN) if self.mark else status",
+        "        return StatusFrame(user=view.user, status=_UNKNOWN) if self.mark else status",
         _PROMISE,
         "a-late-link-between-two-machines",
     ),
