@@ -12,7 +12,7 @@ The limits of this method:
 - The baseline has no timer to stretch. It wakes up for each event, and would do so less when busy.
 - Node.js compiles its code as it warms up, so the connects of so few users cost it more than usual.
 - A delay is stretched too, so compare it only between versions of ours.
-- The CPU of an event is without that of the idle cluster, and without Ray's own processes.
+- The CPU of an event or connect is without that of the idle cluster, and of Ray's own processes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.growth_crowd import Crowd, label_of
 from presence_actors.lab.bench.installations import Installation
-from presence_actors.lab.bench.meters import BatchWaits, Processes, in_turn, pin
+from presence_actors.lab.bench.meters import BatchWaits, Processes, Usage, in_turn, pin
 from presence_actors.lab.bench.plan import GrowthPlan
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.bench.rooms_load import WrongState
@@ -49,17 +49,16 @@ _T = TypeVar("_T")
 _STRETCHED: Final = (
     *("batch_ms", "flush_ms", "gateway_tick_ms", "gossip_interval_ms", "gossip_idle_ms"),
     *("resend_ms", "gateway_beat_ms", "gateway_lease_ms", "peer_silence_ms"),
-    *("unreachable_after_ms", "snapshot_wait_ms", "interest_linger_ms"),
+    *("unreachable_after_ms", "snapshot_wait_ms", "interest_linger_ms", "grace_connection_ms"),
 )
 _PRINT_KNOBS: Final = """
 import msgspec, presence_actors.config
 print(msgspec.json.encode(presence_actors.config.Knobs()).decode())
 """
 _KNOBS: Final = Knobs()
-#: On a node's clock: until clients have all of a turn, and until the replicas have it too.
-_DELIVERED_S: Final = 3 * _KNOBS.batch_ms / 1_000
+#: On a node's clock: until all replicas have a change.
 _REPLICATED_S: Final = (_KNOBS.gossip_idle_ms + _KNOBS.batch_ms) / 1_000
-_TURN_S: Final = 4.0
+_TURN_S: Final = 6.0
 #: The most events of a turn, for each user. With more, a session could end before its welcome.
 _TURN_EVENTS_MAX: Final = 0.75
 
@@ -130,7 +129,7 @@ def _compare(
         step("idle")
         for side in sides.values():
             side.rest()
-        time.sleep(max(_KNOBS.gateway_beat_ms * slow / 1_000, plan.real_s / 2))
+        time.sleep(max(2 * _KNOBS.gateway_beat_ms * slow / 1_000, plan.real_s * 2 / 3))
         idle = {title: side.servers.used().share for title, side in sides.items()}
         return [
             (title, one)
@@ -159,16 +158,18 @@ class _Side:
         self._load, self._crowd, self._slow, self._pool = load, crowd, slow, pool
         self.servers = Processes(running.process_ids)
         self._waits = BatchWaits(running.metrics_urls, _KNOBS.batch_ms * slow)
-        self._empty_bytes, self._connect_s = self.servers.memory, 0.0
-        self._cpu_s = self._seconds = 0.0
+        self._empty_bytes = self.servers.memory
+        self._connects: list[Usage] = []
+        self._turns: list[Usage] = []
         self._events = self._marks = 0
         self._ending: Future[None] | None = None
         crowd.arrive(load, self._connect)
+        self._refused = sum(load.tally().setbacks.values())
 
     def _connect(self, count: int, first: int) -> None:
         self.servers.start()
         self._load.connect(count, first)
-        self._connect_s += self.servers.used().cpu_s
+        self._connects.append(self.servers.used())
 
     def begin(self) -> None:
         """Forget the turns so far."""
@@ -176,24 +177,22 @@ class _Side:
         self._load.run("reset")
         self._marks = self._load.tally().marks
         self._waits.start()
-        self._cpu_s, self._seconds, self._events = 0, 0, 0
+        self._turns, self._events = [], 0
 
     def take_turn(self, seconds: float) -> None:
         """Play a turn. The work that it leaves for later is billed during the next system's."""
         period = self._crowd.next_turn(self._load, seconds / self._slow)
-        self._load.connect(0)  # A session that is late could otherwise end before its welcome.
         self.rest()
         self._move({max(os.sched_getaffinity(0))})
         self._load.run("play", period)
         self._events += period.count
+        self._load.connect(0)  # Wait for the lists of the last sessions.
         self._ending = self._pool.submit(self._end_turn)
-        time.sleep(_DELIVERED_S * self._slow)
 
     def _end_turn(self) -> None:
         time.sleep(_REPLICATED_S * self._slow)
-        used, usable = self.servers.used(), os.sched_getaffinity(0)
-        self._cpu_s += used.cpu_s
-        self._seconds += used.seconds
+        self._turns.append(self.servers.used())
+        usable = os.sched_getaffinity(0)
         self._move(usable - {max(usable)} or usable)
 
     def _move(self, to: set[int]) -> None:
@@ -215,10 +214,14 @@ class _Side:
             causes = self._load.tally().setbacks or "none"
             raise InvalidRun(f"{title}: {error}; their setbacks: {causes}") from error
         tally, users = self._load.tally(), day.users
-        event_us = 1e6 * (self._cpu_s - idle_share * self._seconds) / events
+        event_us, connect_us = (
+            1e6 * sum(one.cpu_s - idle_share * one.seconds for one in sections) / count
+            for sections, count in ((self._turns, events), (self._connects, users))
+        )
         yield Figure("CPU per event", events, event_us, "µs")
         yield Figure("CPU while idle", 1, 100 * idle_share, "% of a core")
-        yield Figure("CPU per connect", users, 1e3 * self._connect_s / users, "ms")
+        yield Figure("CPU per connect", users, connect_us / 1e3, "ms")
+        yield Figure("connects that were refused", users, self._refused, "")
         grown = self.servers.memory - self._empty_bytes
         yield Figure("memory per user", users, grown / users / 1e3, "kB")
         if tally.changes_ms:
