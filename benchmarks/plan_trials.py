@@ -278,6 +278,7 @@ class Trial(NamedTuple):
     seconds: float
     beat_ms: int = Knobs().gateway_beat_ms
     linger_ms: int = Knobs().interest_linger_ms
+    warm_up_s: float = _WARM_UP_S
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -419,7 +420,7 @@ class _Meter:
         self._waits.start()
         memory_before, began = self._nodes.memory, time.monotonic()
         self._command("play", workload=workload)
-        time.sleep(_WARM_UP_S)
+        time.sleep(self._trial.warm_up_s)
         links, client_bytes = self._local.cluster.sample_links(), sum(self._command("count_bytes"))
         self._nodes.start()
         time.sleep(self._trial.seconds if workload.users else _IDLE_S)
@@ -464,6 +465,10 @@ _STORED: Final = Workload(users=100, stored_users=40_000)
 _UNSEEN: Final = Workload(users=400, offline_watched=100, offline_users=60_000)
 _SEEN: Final = Workload(users=400, offline_watched=100, offline_users=19_600, stored_users=20_000)
 _POPULAR: Final = Workload(users=800, offline_watched=200, offline_users=1_000)
+# Lists so few that a gateway soon keeps all the users it may, and drops one for each that it loads.
+# They are long, since the ticks of a connect would otherwise outweigh its lookups.
+_FEW_UNSEEN: Final = replace(_UNSEEN, users=30, offline_watched=400)
+_FEW_SEEN: Final = replace(_SEEN, users=30, offline_watched=400)
 #: Lets a section include the closing of the views that it opens.
 _LINGER_MS: Final = 500
 
@@ -477,13 +482,6 @@ def _at(clients: Workload, *, changes: int = 0, connects: int = 0, heartbeats: i
         heartbeat_s=clients.users / heartbeats if heartbeats else None,
     )
 
-
-_LISTS: Final = (
-    _at(_STORED, connects=20),
-    _at(_UNSEEN, connects=20),
-    _at(_SEEN, connects=20),
-    _at(_POPULAR, connects=40),
-)
 
 CALIBRATION: Final = {
     "one-node": Trial(
@@ -543,10 +541,21 @@ CALIBRATION: Final = {
         _SECONDS,
     ),
     "near-lists": Trial(
-        Size(nodes=2, shards=16, replicas=2), _LISTS, _SECONDS, linger_ms=_LINGER_MS
+        Size(nodes=2, shards=16, replicas=2),
+        [_at(_STORED, connects=20), _UNSEEN, _SEEN, _at(_POPULAR, connects=40)],
+        _SECONDS,
+        linger_ms=_LINGER_MS,
     ),
     "far-lists": Trial(
-        Size(nodes=5, shards=16, replicas=1), _LISTS, _SECONDS, linger_ms=_LINGER_MS
+        Size(nodes=5, shards=16, replicas=1),
+        [
+            _at(_FEW_UNSEEN, connects=20),
+            _at(_FEW_SEEN, connects=20),
+            _at(_STORED, connects=20),
+        ],
+        _SECONDS,
+        linger_ms=_LINGER_MS,
+        warm_up_s=4,
     ),
     # Frequent beats stand for the mesh of a larger cluster.
     "mesh": Trial(Size(nodes=7, shards=1, replicas=2), [], _SECONDS, beat_ms=40),

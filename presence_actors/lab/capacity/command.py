@@ -57,6 +57,10 @@ def plan(  # noqa: PLR0913  # one for each option
     stored_users: Annotated[
         str | None, _option("N", "Users with a last seen. By default --total-users.", _LOAD)
     ] = None,
+    at_home: Annotated[
+        str,
+        _option("SHARE", "Of rooms' members and users' watchers, those with the same home.", _LOAD),
+    ] = "0%",
     session: Annotated[str, _option("TIME", "Mean length of a session.", _LOAD)] = "1h",
     cores: Annotated[str, _option("N", "Cores of a machine.", _HOST)] = "16",
     memory: Annotated[str, _option("SIZE", "Memory of a machine.", _HOST)] = "64GB",
@@ -78,9 +82,9 @@ def plan(  # noqa: PLR0913  # one for each option
     clusters. Exits with status 1 if nothing suffices.
 
     The model assumes an even load of native JSON clients with about 30 bytes of meta. Give the
-    values of your peak, and plan a very large room separately. The headroom must cover the clients
-    of a lost machine, and what is not counted: TLS, token checks, TCP headers and buffers,
-    webhooks, HTTP requests, and records other than last seen.
+    values of your peak, and plan a very large room or home separately. The headroom must cover the
+    clients of a lost machine, uneven homes, and what is not counted: TLS, token checks, TCP headers
+    and buffers, webhooks, HTTP requests, and records other than last seen.
 
     To measure the costs of your own machine, run in a checkout while it is idle:
     `python -m benchmarks.bench_plan --costs FILE`.
@@ -117,6 +121,7 @@ def plan(  # noqa: PLR0913  # one for each option
         offline_watched=absent,
         offline_users=total - online,
         stored_users=stored,
+        at_home=quantities.parse_share("--at-home", at_home),
     )
     hardware = Hardware(
         cores=_whole("--cores", cores, most=4_096),

@@ -1,14 +1,15 @@
 """The capacity model: its inputs, the work that they cause, and the measured cost of that work.
 
 The work of a zone is counted in events per second and objects in memory. The counts follow from the
-architecture and hold on any machine. Clients are spread over all gateways at random, and events
-arrive independently of each other.
+architecture and hold on any machine. Clients, or their homes, are spread over all gateways at
+random, and events arrive independently of each other.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Iterator
 from statistics import NormalDist
 from typing import Annotated, Final, Literal, NamedTuple
 
@@ -61,6 +62,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     offline_users: int = 0
     #: The users with a last seen, online or not.
     stored_users: int = 0
+    #: The share of a room's members and of a user's watchers that are at the gateway of its home.
+    at_home: float = 0.0
 
     def part(self, users: int) -> Workload:
         """Return the workload of some online users, with their share of the other users."""
@@ -100,6 +103,16 @@ class Size(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int
     zones: int = 1
 
+    @property
+    def has_spares(self) -> bool:
+        """Whether only one replica of a shard has gateways."""
+        return self.nodes > self.replicas
+
+    @property
+    def serving(self) -> int:
+        """The replicas of a shard that have gateways."""
+        return 1 if self.has_spares else self.replicas
+
 
 # --- work -----------------------------------------------------------------------------------------
 
@@ -113,8 +126,10 @@ _KEEPALIVES_PER_S: Final = 1_000 / LinkLimits().keepalive_ms
 _CLOCK_FRAMES_PER_S: Final = 8
 #: Keeps `exp` in range. A view with this many subscribers at one gateway is never dropped.
 _SUBSCRIBERS_MAX: Final = 50.0
+#: The steps of the search for how long a gateway keeps a user.
+_KEPT_STEPS: Final = 4
 #: The idle rounds until the replicas of a shard agree on their vectors again after a last seen.
-_RECORD_ROUNDS: Final = 4
+_RECORD_ROUNDS: Final = 10
 #: A quiet node joins only what arrives during one tick, which takes about this long.
 _TICK_MS: Final = 2
 
@@ -132,6 +147,21 @@ class _Topics(NamedTuple):
     is_room: bool
     #: The share of the topics that have a last seen.
     stored: float = 0.0
+
+
+class _Interest(NamedTuple):
+    """The pairs of a topic of one kind and a gateway that are equally likely to get a follower."""
+
+    kind: _Topics
+    pairs: float
+    #: The mean followers of a pair, and its chances to have none, and none besides a given one.
+    followers: float
+    unfollowed: float
+    first: float
+
+    def lapse(self, sessions: float) -> float:
+        """Return the chance that no follower has left within this many lengths of a session."""
+        return 1.0 if self.kind.is_room else math.exp(-self.followers * sessions)
 
 
 def count_work(
@@ -156,9 +186,14 @@ def count_work(
     work["connect"] = workload.connects_per_s / size.zones
     work["heartbeat"] = connections / (workload.heartbeat_s or math.inf)
     work["record"] = workload.stored_users * size.replicas
-    for topics in _topics_of(workload):
-        _count_topics(work, topics, size, workload.session_s, min(age_s, _RETENTION_S))
-        _count_deliveries(work, topics, size, workload.session_s or math.inf, batch_ms)
+    kinds, session_s = _topics_of(workload), workload.session_s or math.inf
+    interests = [one for kind in kinds for one in _interests_in(kind, size, workload.at_home)]
+    kept = _kept_for(interests, min(age_s, knobs.horizon_ms / 1_000) / session_s)
+    for topics in kinds:
+        _count_topics(work, topics, size, session_s, min(age_s, _RETENTION_S))
+        _count_deliveries(work, topics, size, session_s, batch_ms)
+    for interest in interests:
+        _count_views(work, interest, kept, session_s, min(age_s, _RETENTION_S))
     _count_mesh(work, size, knobs)
     _count_promises(work, size, knobs)
     _count_transport(work, size, knobs, batch_ms)
@@ -172,14 +207,16 @@ def count_work(
     return work
 
 
-def replica_skew(workload: Workload, size: Size) -> float:
+def replica_skew(workload: Workload, size: Size, *, serving: bool = False) -> float:
     """Return how many times the mean share of the replicas' work the busiest node has.
 
-    Shards are dealt evenly. Few rooms leave a random part of them without work.
+    Shards are dealt evenly. Few rooms leave a random part of them without work. With `serving`, it
+    is the work for gateways, of which a spare has none.
     """
+    copies = size.serving if serving else size.replicas
     rooms = workload.users * workload.rooms / _room_size(workload)
     shards = min(size.shards, math.ceil(rooms) or size.shards)
-    share, mean = size.replicas / size.nodes, shards * size.replicas / size.nodes
+    share, mean = copies / size.nodes, shards * copies / size.nodes
     if shards == size.shards:
         return math.ceil(mean) / mean
     # Blom's approximation of the expected greatest of normal variables.
@@ -217,58 +254,82 @@ def _topics_of(workload: Workload) -> list[_Topics]:
     return kinds
 
 
-def _count_topics(
-    work: Work, kind: _Topics, size: Size, session_s: float | None, kept_s: float
-) -> None:
-    gateways = size.nodes * size.zones
-    # The chances that a gateway has no follower of a topic, and none besides a given one.
-    if kind.entries:
-        elsewhere = 1 - 1 / gateways
-        unfollowed, first = elsewhere**kind.followers, elsewhere ** (kind.followers - 1)
-    else:
-        # An offline user may have no follower at all: their number has a Poisson distribution.
-        unfollowed = first = math.exp(-kind.followers / gateways)
-    # The gateways of this zone that follow one topic.
-    spread = size.nodes * (1 - unfollowed)
-    entries = kind.topics * kind.entries
-    subscribers = kind.subscribers / size.zones
+def _interests_in(kind: _Topics, size: Size, at_home: float) -> Iterator[_Interest]:
+    """Yield the interest at each topic's home, and that at the zone's other gateways."""
+    elsewhere = (1 - at_home) / size.nodes
+    alike = [(1, at_home + elsewhere), (size.nodes - 1, elsewhere)]
+    for gateways, share in alike if at_home else [(size.nodes, elsewhere)]:
+        if not (gateways and (chance := min(1, share / size.zones))):
+            continue
+        if kind.entries:
+            unfollowed, first = (1 - chance) ** kind.followers, (1 - chance) ** (kind.followers - 1)
+        else:
+            # An offline user may have no follower at all: their number has a Poisson distribution.
+            unfollowed = first = math.exp(-kind.followers * chance)
+        yield _Interest(kind, kind.topics * gateways, kind.followers * chance, unfollowed, first)
 
+
+def _kept_for(interests: list[_Interest], sessions_max: float) -> float:
+    """Return for how many lengths of a session the gateways keep a user whom nobody watches.
+
+    They keep at most as many as are watched (`core.gateway.topics.kept_users`).
+    """
+    users = [one for one in interests if not one.kind.is_room]
+    watched, sessions = sum(one.pairs * (1 - one.unfollowed) for one in users), 0.0
+    for _ in range(_KEPT_STEPS):  # Newton's method. The curve is concave, so it never overshoots.
+        lapsed = [one.pairs * one.unfollowed * one.lapse(sessions) for one in users]
+        kept = sum(one.pairs * one.unfollowed for one in users) - sum(lapsed)
+        slope = sum(pairs * one.followers for pairs, one in zip(lapsed, users, strict=True))
+        if watched - kept >= slope * (sessions_max - sessions):
+            return sessions_max
+        sessions += (watched - kept) / slope if slope else 0
+    return sessions
+
+
+def _count_topics(
+    work: Work, kind: _Topics, size: Size, session_s: float, retention_s: float
+) -> None:
+    """Count the entries and their replicas."""
+    entries = kind.topics * kind.entries
     work["entry"] += entries / size.zones
     work["row"] += entries * size.replicas
-    work["view" if kind.is_room else "user_view"] += kind.topics * spread
-    work["viewed_record"] += kind.topics * spread * kind.stored
-    work["viewed_row"] += entries * spread
-    work["subscription"] += kind.topics * subscribers
-
+    work["subscription"] += kind.topics * kind.subscribers / size.zones
     work["write"] += kind.writes_per_s / size.zones
     work["merge"] += kind.writes_per_s * size.replicas
-    work["forward"] += kind.writes_per_s * spread
-    if session_s is None:
-        return
-
-    # The first follower at a gateway loads the topic from a replica.
-    loads = kind.topics * kind.followers / size.zones / session_s * first
-    lookups = 0 if kind.is_room else kind.topics * subscribers / session_s * first
-    work["lookup"] += lookups
-    work["load"] += loads - lookups
-    work["loaded_row"] += loads * kind.entries
-    work["loaded_record"] += loads * kind.stored
-    if not kind.entries:
-        return
-
+    work["tombstone"] += entries * size.replicas * retention_s / session_s
     if not kind.is_room:
         # The end of a session makes a replica write a last seen.
         work["last_seen"] += entries / session_s
         work["merge"] += entries / session_s * size.replicas
-        work["forwarded_record"] += entries / session_s * spread
+
+
+def _count_views(
+    work: Work, interest: _Interest, kept: float, session_s: float, retention_s: float
+) -> None:
+    """Count the gateways' copies of topics, and what fills them. `kept` is from `_kept_for`."""
+    kind, lapse = interest.kind, interest.lapse(kept)
+    views = interest.pairs * (1 - interest.unfollowed * lapse)
+    work["view" if kind.is_room else "user_view"] += views
+    work["viewed_record"] += views * kind.stored
+    work["viewed_row"] += views * kind.entries
+    work["forward"] += views * kind.writes_per_s / kind.topics
+
+    # The first follower at a gateway loads the topic from a replica, unless it was kept.
+    loads = interest.pairs * interest.followers / session_s * interest.first * lapse
+    lookups = 0 if kind.is_room else loads * kind.subscribers / kind.followers
+    work["lookup"] += lookups
+    work["load"] += loads - lookups
+    work["loaded_row"] += loads * kind.entries
+    work["loaded_record"] += loads * kind.stored
+    if not kind.is_room:
+        work["forwarded_record"] += views * kind.entries / session_s
 
     # A view collects tombstones for as long as its gateway has a follower, which is the busy period
-    # of a queue with unlimited servers.
-    local = min(kind.followers / gateways, _SUBSCRIBERS_MAX)
-    view_s = session_s * math.expm1(local) / local
-    in_view = min(kind.entries * min(view_s, kept_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
-    in_replicas = entries * size.replicas * kept_s / session_s
-    work["tombstone"] += in_replicas + kind.topics * spread * in_view
+    # of a queue with unlimited servers. Keeping a user prolongs each stay.
+    stay = 1 if kind.is_room else 1 + kept
+    local = min(interest.followers * stay, _SUBSCRIBERS_MAX)
+    sessions = min(stay * math.expm1(local) / local, retention_s / session_s)
+    work["tombstone"] += views * min(kind.entries * sessions, TOMBSTONES_PER_TOPIC_VIEW_MAX)
 
 
 def _count_deliveries(
@@ -300,14 +361,20 @@ def _count_transport(work: Work, size: Size, knobs: Knobs, batch_ms: int) -> Non
     """Count the messages and frames that carry the rows."""
     nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
     writes = work["write"] * zones + work["last_seen"]
-    remote, pairs, pulse_ms = 1 - replicas / nodes, nodes * (nodes - 1), pulse_ms_of(nodes, knobs)
+    remote, pairs, pulse_ms = (
+        1 - size.serving / nodes,
+        nodes * (nodes - 1),
+        pulse_ms_of(nodes, knobs),
+    )
     # Each load is requested, answered, and cancelled later.
     asked, down = 2 * work["load"], work["forward"] + work["load"]
     # So are the lookups of a list, but together: in a message per shard, and a frame per node.
     by_shard, by_node = (_filled(work["lookup"], work["connect"] * n) for n in (shards, nodes))
     # A replica passes a row on to each peer that is not known to have it, and once to each zone.
     gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / zones
-    peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
+    peers, bridges = shards * size.serving * (replicas - 1), shards * (zones - 1)
+    # A spare gets its rows with the idle rounds, in the frames that those have anyway.
+    gossip_ms = knobs.gossip_idle_ms if size.has_spares else batch_ms
 
     # With a pulse, writes still go at once.
     streams, at_once, waiting = nodes * shards, work["write"], asked + 2 * by_shard
@@ -316,7 +383,7 @@ def _count_transport(work: Work, size: Size, knobs: Knobs, batch_ms: int) -> Non
     else:
         streamed = _batched(at_once + waiting, streams, batch_ms)
     streamed += _batched(down + by_shard, streams, pulse_ms or batch_ms)
-    deltas = _batched(gossip, peers, batch_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
+    deltas = _batched(gossip, peers, gossip_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
     work["message"] = streamed + deltas
     work["link_message"] = streamed * remote + deltas
     work["link_row"] = (work["write"] + work["forward"] + work["loaded_row"]) * remote
@@ -338,7 +405,7 @@ def _count_transport(work: Work, size: Size, knobs: Knobs, batch_ms: int) -> Non
         frames = _batched(at_once * remote + up, pairs, batch_ms) + _batched(down, pairs, batch_ms)
     work["frame"] = (
         frames
-        + _batched(gossip, min(pairs, peers), batch_ms)
+        + (0 if size.has_spares else _batched(gossip, min(pairs, peers), batch_ms))
         + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
     )
 
@@ -367,10 +434,12 @@ def _count_promises(work: Work, size: Size, knobs: Knobs) -> None:
     """Count the gossip of idle rounds. Two workers share a message for their unchanged shards."""
     nodes, zones, rounds = size.nodes, size.zones, 1_000 / knobs.gossip_idle_ms
     peers = size.replicas * (size.replicas - 1) + zones - 1
-    changes = work["write"] * zones + _RECORD_ROUNDS * work["last_seen"]
+    # A spare gets the writes with the round itself. Its message differs from a serving replica's.
+    writes, roles = (0, 2) if size.has_spares else (work["write"] * zones, 1)
+    changes = writes + _RECORD_ROUNDS * work["last_seen"]
     work["promise"] = size.shards * peers * rounds
     alone = _filled(changes, size.shards * rounds) * peers
-    shared = _filled(work["promise"] - alone, nodes * (nodes * zones - 1) * rounds)
+    shared = _filled(work["promise"] - alone, roles * nodes * (nodes * zones - 1) * rounds)
     work["promise_message"] = alone + shared
     work["gateway_report"] = work["promise_message"] * nodes * zones
 

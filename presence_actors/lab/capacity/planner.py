@@ -41,12 +41,10 @@ _SERVE_CORES_MAX: Final = 0.5
 _ZONE_COUNTS: Final = (1, 2, 3, 4, 5, 6, 8, 12, 16, 24, 32, 48, ZONES_MAX)
 #: The terms that grow with the size of the cluster, even without clients.
 MESH: Final = ("beat", "pulse_frame", "pulse_message", "replica", "attachment", "scan")
-#: The share of a term that follows the replicas. Work on a link counts half for each end.
-_AT_REPLICAS: Final = {
-    **dict.fromkeys(("merge", "replica", "row", "record"), 1.0),
-    **dict.fromkeys(("message", "frame", "forward", "attachment", "scan"), 0.5),
-    **dict.fromkeys(("lookup", "loaded_record"), 0.5),
-}
+#: The terms that follow all replicas.
+_AT_REPLICAS: Final = ("merge", "replica", "row", "record")
+#: The work on a link, of which half follows the serving replicas.
+_ON_LINKS: Final = ("message", "frame", "forward", "attachment", "scan", "lookup", "loaded_record")
 #: A node's gateway and its worker each record transitions.
 _HISTORY_BYTES: Final = 2 * TRANSITION_RING_BYTES_MAX
 
@@ -172,11 +170,12 @@ class Planner:
         work, costs = count_work(workload, size, busy=busy), self._costs
         cpu = {term: us / 1e6 for term, us in costs.of("cpu_us", work).items()}
         memory = costs.of("memory_bytes", work) | {"history": size.nodes * _HISTORY_BYTES}
-        excess = replica_skew(workload, size) - 1
+        excess = dict.fromkeys(_AT_REPLICAS, replica_skew(workload, size) - 1)
+        excess |= dict.fromkeys(_ON_LINKS, (replica_skew(workload, size, serving=True) - 1) / 2)
 
         def busiest(use: dict[str, float]) -> float:
-            uneven = sum(share * use.get(term, 0.0) for term, share in _AT_REPLICAS.items())
-            return (sum(use.values()) + excess * uneven) / size.nodes
+            uneven = sum(share * use.get(term, 0.0) for term, share in excess.items())
+            return (sum(use.values()) + uneven) / size.nodes
 
         return Estimate(
             size=size,

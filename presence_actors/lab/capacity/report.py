@@ -306,6 +306,8 @@ def _assumptions(given: Assumptions) -> Iterator[str]:
     yield from _row(
         "Rooms", f"{load.rooms:g} per user, with {members} each" if load.rooms else "none"
     )
+    if load.at_home:
+        yield from _row("Homes", f"{100 * load.at_home:g}% of members and watchers share one")
     changes = f"{_number(60 * load.changes_per_s)}/min in a room"
     status = load.status_changes_per_s + (0 if load.rooms else load.changes_per_s)
     of_status = f"{_number(60 * status)}/min of status"

@@ -25,11 +25,11 @@ def test_the_options_reach_the_model():
             "--users 1.1k --rooms 2.5 --changes 1/s --status-changes 0.5/s --room-size 7"
             " --devices 2 --watched 9 --session 1h30m --cores 8 --memory 32GiB --network 500Mbit"
             " --headroom 0.25 --zones 2 --replicas 3"
-            " --offline-watched 30 --total-users 5k --stored-users 0"
+            " --offline-watched 30 --total-users 5k --stored-users 0 --at-home 75%"
         )
     )["assumptions"]
     workload = list(given["workload"].values())
-    assert workload == [1_100, 2.5, 7, 2, 9, 1, 0.5, 5_400, 22.5, 30, 3_900, 0]
+    assert workload == [1_100, 2.5, 7, 2, 9, 1, 0.5, 5_400, 22.5, 30, 3_900, 0, 0.75]
     assert list(given["machine"].values()) == [8, 32 * 2**30, 5e8, 0.25]
     assert (given["zones"], given["replicas"]) == (2, 3)
 
@@ -52,6 +52,7 @@ def test_the_options_reach_the_model():
         "--total-users 1k --offline-watched 1",
         "--stored-users 0.5",
         "--session 30",
+        "--at-home 90",
         "--memory 0",
         "--network 0",
         "--headroom 100%",

@@ -18,7 +18,13 @@ from presence_actors.core.messages import (
     Worker,
 )
 from presence_actors.core.replica.records.user_records import last_seen_record
-from presence_actors.core.shared.placement import dealt, layout_of, placed_on, shard_of
+from presence_actors.core.shared.placement import (
+    dealt,
+    layout_of,
+    placed_on,
+    serving_replicas,
+    shard_of,
+)
 from presence_actors.core.vocabulary import Bye, Patch, Set, Sub
 from presence_actors.lab.capacity.model import Size, Workload, count_work, replica_skew
 from presence_actors.lab.sim.cluster.world import World
@@ -98,7 +104,7 @@ def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
     ]
 
     workload = Workload(users=45, watched=2, offline_watched=150, offline_users=5_955)
-    work = count_work(replace(workload, stored_users=3_000, session_s=1), size)
+    work = count_work(replace(workload, stored_users=3_000, session_s=1), size, age_s=0)
     # A session has to look up the users that only it needs at its gateway.
     alone = [view for view in views if view.lists == 1 and not view.pins]
     counted = {
@@ -113,6 +119,44 @@ def test_gateways_hold_and_look_up_as_many_users_as_in_the_simulator(nodes):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("offline", "at_home"), [pytest.param(4_000, 0, marks=pytest.mark.long), (800, 0.8)]
+)
+def test_gateways_keep_as_many_users_as_in_the_simulator(offline, at_home):
+    nodes, users, rng, knobs = 4, 24, Random(1), Knobs(interest_linger_ms=50)
+    config = ClusterConfig(nodes=nodes, shards=4, knobs=knobs)
+    world = World(config, check_every=10**9, encode_every=1_000)
+    world.run(1_500)
+    clients = []
+    for step in range(4 * users):
+        node = step % nodes
+        homes = [node if rng.random() < at_home else rng.randrange(nodes) for _ in range(30)]
+        friends = {f"off{rng.randrange(home, offline, nodes)}" for home in homes}
+        clients.append(world.client(f"u{step % (2 * users)}", gateways=[node]))
+        clients[-1].ask(Sub(users=sorted(friends)))
+        if len(clients) > users:
+            clients.pop(0).ask(Bye())
+        world.run(15)
+    world.run(1_000)
+    views = sum(len([*world.gateway(n)._gateway.subscriptions.views()]) for n in range(nodes))
+
+    workload = Workload(
+        users=users, offline_watched=30, offline_users=offline, session_s=1, at_home=at_home
+    )
+    work = count_work(workload, Size(nodes=nodes, shards=4, replicas=2), age_s=3)
+    assert views == pytest.approx(work["user_view"], rel=0.1)
+
+
+@pytest.mark.parametrize("zones", [1, 2])
+def test_with_homes_a_change_goes_to_one_gateway_of_each_zone(zones):
+    size = replace(SIZE, zones=zones)
+    none, most, every = (
+        count_work(replace(ROOMS, at_home=share), size)["forward"] for share in (0, 0.9, 1)
+    )
+    assert none > most > every == pytest.approx(1_000)
+
+
+@pytest.mark.slow
 def test_sessions_cause_as_many_gossip_promises_as_in_the_simulator(monkeypatch):
     world = World(ClusterConfig(nodes=3, shards=32), check_every=10**9, encode_every=1_000)
     world.run(1_500)
@@ -123,8 +167,8 @@ def test_sessions_cause_as_many_gossip_promises_as_in_the_simulator(monkeypatch)
         send(sender, to, messages)
 
     clients = []
-    for step in range(60):
-        if step == 20:
+    for step in range(120):
+        if step == 60:
             monkeypatch.setattr(world, "_send", count)
         clients.append(world.client(f"u{step}", gateways=[step % 3]))
         if len(clients) > 10:
@@ -132,7 +176,7 @@ def test_sessions_cause_as_many_gossip_promises_as_in_the_simulator(monkeypatch)
         world.run(100)
 
     work = count_work(Workload(users=10, session_s=1), Size(nodes=3, shards=32, replicas=2))
-    assert sent[GossipPromise] / 4 == pytest.approx(work["promise_message"], rel=0.2)
+    assert sent[GossipPromise] / 6 == pytest.approx(work["promise_message"], rel=0.2)
 
 
 def test_a_view_keeps_tombstones_no_longer_than_a_replica():
@@ -209,7 +253,11 @@ def test_the_skew_is_that_of_the_real_placement(nodes, shards):
     placed = Counter(name for shard in range(shards) for name in placed_on(ShardId(shard), layout))
     skew = replica_skew(ROOMS, Size(nodes=nodes, shards=shards, replicas=2))
     assert skew == pytest.approx(max(placed.values()) * nodes / (2 * shards))
+    served = Counter(filter(None, serving_replicas(layout, shards=shards)))
+    skew = replica_skew(ROOMS, Size(nodes=nodes, shards=shards, replicas=2), serving=True)
+    assert skew == pytest.approx(max(served.values()) * nodes / shards if served else 1)
 
 
 def test_one_room_falls_on_the_replicas_of_one_shard():
-    assert replica_skew(Workload(users=9_000, rooms=1, room_size=9_000), SIZE) == 10 / 2
+    hall = Workload(users=9_000, rooms=1, room_size=9_000)
+    assert (replica_skew(hall, SIZE), replica_skew(hall, SIZE, serving=True)) == (10 / 2, 10)
