@@ -100,11 +100,12 @@ class Others(Crowd):
         """Let the first users act in turn. Return the monotonic time at which the last did."""
         change = FEATURES[feature].change
         assert change is not None
-        frames = frames_of(change(next(self._turns[feature])))
+        frames, sent = frames_of(change(next(self._turns[feature]))), 0.0
         for client in self._clients[:count]:
             await asyncio.sleep(pause_s)
+            sent = time.monotonic()
             client.socket.send(frames)
-        return time.monotonic()
+        return sent
 
 
 class NodeCaller(contextlib.ExitStack):
@@ -221,8 +222,8 @@ def _posted(context: RunContext, size: int) -> dict[str, Cost]:
         change = {"feature": "status change", "count": count, "pause_s": 0}
         costs = {"status change": cost_of("away", lambda: stage.others("change", **change))}
         wanted, after_s = [Wanted(f"seat-{n}", f"absent-{n}", None) for n in range(count)], 5
+        due = time.monotonic() + after_s  # Of the first one.
         app("arm", url=f"http://{stage.url}", key=None, triggers=wanted, after_s=after_s)
-        due = time.monotonic() + after_s
         return costs | {"triggers": cost_of("gone", lambda: due)}
 
 

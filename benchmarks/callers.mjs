@@ -107,17 +107,22 @@ const changing = (use, itemsOf = (s) => [s.last]) => async (show, s) => {
   }, itemsOf(s))
   return measured
 }
-const knows = (users) => (statuses) => users.every((user) => statuses.get(user).certain) && statuses
-const useList = (users) => knows(users)(hooks.useStatuses(users).statuses)
-const useOne = (user) => useList([user])?.get?.(user)
+const useAll = (users) => [...hooks.useStatuses(users).statuses.values()].every(({ certain }) => certain)
+const useOne = (user, users = [user]) => {
+  const status = hooks.useStatuses(users).statuses.get(user)
+  return status.certain && status
+}
 const isComplete = ({ view }) => view.quality === "complete"
 /** A second room loads after the gateway has the listener of the first. */
 const useLoaded = (s) => [hooks.useRoom("hall"), hooks.useRoom(s.me)].every(isComplete)
 
 const list = withApi(mount, {
   connect: (_, s) => () => forOwn(s, (user) => mount(s, user)),
-  "watch a list": (show, s) => () => show(() => useList(s.users)),
-  "status change": changing((user, s) => useList(s.users)?.get?.(user)),
+  "watch a list": (show, s) => () => show(() => useAll(s.users)),
+  "status change": async (show, s) => {
+    await show(() => useAll(s.users))
+    return changing((user) => useOne(user, s.users))(show, s)
+  },
   "join rooms": (show, s) => () => show((room) => hooks.useRoom(room, { meta: {} }).users.size, s.own),
   "room snapshot": (show, s) => () => show(() => hooks.useRoom("hall").users.size >= s.users.length),
   "read rooms": (show, s) => () => show(() => [...hooks.useRooms(s.rooms).rooms.values()].every(isComplete)),
@@ -135,7 +140,7 @@ const list = withApi(mount, {
 })
 const rows = withApi(mount, {
   "watch a list": (show, s) => () => show(useOne, s.users),
-  "status change": changing(useOne, (s) => s.users),
+  "status change": changing((user) => useOne(user), (s) => s.users),
   "read rooms": (show, s) => () => show((room) => isComplete(hooks.useRoom(room)), s.rooms),
 })
 

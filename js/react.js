@@ -233,6 +233,8 @@ class SharedWatch {
     const isLarge = new Set(all.flatMap(({ users }) => users)).size > LINGERING_MAX
     const holders = isLarge ? all.filter(({ onChange }) => onChange) : all
     this.#holders = grouped(holders, ({ users }) => users)
+    // A new object whenever `statuses` may have changed.
+    this.state = {}
     for (const known of [this.statuses, this.errors]) {
       for (const user of known.keys()) if (!this.#holders.has(user)) known.delete(user)
     }
@@ -273,6 +275,7 @@ class SharedWatch {
   #note(known, user, value) {
     if (!this.#holders.has(user)) return
     known.set(user, value)
+    this.state = {}
     this.#hub.tell(this.#holders.get(user))
   }
 }
@@ -635,10 +638,15 @@ export const useStatuses = (given, options) => {
     const wrong = nameError("user", names.find(isWrong))
     const rows = names.map((user) => [spelling(user), { user, status: "unknown", certain: false }])
     const users = rows.flatMap(([user]) => user ?? [])
-    const read = ({ watch, error }) => ({
-      statuses: new Map(rows.map(([user, unknown]) => [unknown.user, watch?.statuses.get(user) ?? unknown])),
-      error: wrong ?? error ?? watch?.errors.get(users.find((user) => watch.errors.has(user))),
-    })
+    // React reads several times for each change, and again in each render.
+    let statuses, state
+    const read = ({ watch, error }) => {
+      if (!state || state !== watch?.state) {
+        state = watch?.state
+        statuses = new Map(rows.map(([user, unknown]) => [unknown.user, watch?.statuses.get(user) ?? unknown]))
+      }
+      return { statuses, error: wrong ?? error ?? watch?.errors.get(users.find((user) => watch.errors.has(user))) }
+    }
     return { topic: USERS, users, read }
   }
   return useHolder(useHub(), key, create, options)

@@ -172,6 +172,24 @@ test("users beyond a quota load after the wait that the gateway names", async ()
   await shows("friends", "zoe offline")
 })
 
+test("a list of statuses is built once for a change, and not for a render", async () => {
+  const [gateway, users] = [new FakeGateway(), Array.from({ length: 33 }, (_, index) => `u${index}`)]
+  const Last = () => h("p", { "data-testid": "last" }, useStatuses(users).statuses.get("u32").status)
+  const page = () => h(PresenceProvider, gateway.options, h(Last))
+  const { rerender } = render(page())
+  await shows("last", "offline")
+  const [Plain, sizes] = [Map, []]
+  globalThis.Map = new Proxy(Plain, { construct: (_, [items]) => (sizes.push(items?.length), new Plain(items)) })
+  try {
+    gateway.setStatus("u32", "online")
+    await shows("last", "online")
+    rerender(page())
+  } finally {
+    globalThis.Map = Plain
+  }
+  assert.equal(sizes.filter((size) => size === users.length).length, 1)
+})
+
 test("an activity lasts as long as its component, and equal data send nothing", async () => {
   const Game = ({ text }) => h("p", { "data-testid": "game" }, useActivity("game", text && { text }).error?.code)
   const { statuses } = other("witness").watch("alice")

@@ -109,17 +109,8 @@ async def _partition(crowd: Crowd, stage: RayStage) -> None:
     _only_changed(crowd, {"rosa", "oona"})
 
 
-async def _worker_dies(crowd: Crowd, cluster: Cluster) -> None:
-    """Kill a worker. The gateways switch to the other replica, and clients see no change."""
-    await asyncio.sleep(SETTLED_SECONDS)
-    crowd.mark()
-    await asyncio.to_thread(cluster.kill_worker, 0, hard=True)
-    await asyncio.sleep(REAL_KNOBS.startup_grace_ms / 1_000 + 2)
-    _only_changed(crowd, set())
-
-
-async def _gateway_dies(crowd: Crowd, cluster: Cluster) -> None:
-    """Kill a gateway. Its clients reconnect to the other one while a user keeps changing."""
+async def _node_dies(crowd: Crowd, cluster: Cluster) -> None:
+    """Kill a node. Its clients reconnect to the other one while a user keeps changing."""
     await asyncio.to_thread(cluster.wait_ready)
     await asyncio.sleep(SETTLED_SECONDS)
     crowd.mark()
@@ -154,7 +145,7 @@ def _only_changed(crowd: Crowd, keys: set[str]) -> None:
 
 @pytest.mark.ray
 @pytest.mark.long
-async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
+async def test_clients_of_every_kind_survive_a_partition_and_a_killed_node(
     cluster: Cluster,
 ) -> None:
     """Handlers are called for the users' changes, and never for a cluster fault.
@@ -162,7 +153,7 @@ async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     Guarantee G2. Guarantee G3.
 
     ```
-    w0 --- w1   --- x 4 s x ---   w0 killed   ---   g0 killed, ten changes a second
+    w0 --- w1   --- x 4 s x ---   node 0 killed, ten changes a second
     ```
     """
     async with (
@@ -171,6 +162,5 @@ async def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     ):
         crowd = await Crowd(party).join_all()
         await _partition(crowd, stage)
-        await _worker_dies(crowd, cluster)
-        await _gateway_dies(crowd, cluster)
+        await _node_dies(crowd, cluster)
         await crowd.until_there(*ALL_USERS)
