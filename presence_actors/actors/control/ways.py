@@ -26,6 +26,10 @@ _log = logging.getLogger(__name__)
 #: The routes to try for each entry of the proxy, and at most while an entry has none.
 _ROUTES: Final = 8
 _ROUTES_MAX: Final = 32
+#: So many answers must agree, for all but this share of the routes. nginx stops hashing a route
+#: that has led it to many entries without a gateway.
+_ASKS: Final = 3
+_UNSTEADY_MAX: Final = 0.2
 #: The pause between two searches. It doubles while they find the same.
 _PAUSE_MS_FIRST: Final = 10_000
 _PAUSE_MS_MAX: Final = 240_000
@@ -94,10 +98,10 @@ def find_routes(entries: _Entries, ask: Callable[[int], NodeName]) -> dict[str, 
     for route in range(_ROUTES_MAX * count):
         if route >= _ROUTES * count and len(routes) == count:
             break
-        entry, again = entries.get(ask(route)), entries.get(ask(route))
-        if entry != again:
+        entry, *others = {entries.get(ask(route)) for _ in range(_ASKS)}
+        if others:
             unsteady += 1
-            if unsteady > 1:
+            if unsteady > 1 + _UNSTEADY_MAX * route:
                 return {}
         elif entry is not None:
             routes.setdefault(entry, []).append(route)

@@ -33,7 +33,7 @@ class Zone(OneProcessZone):
     """Three nodes behind a public URL. The test runs the supervisor's rounds."""
 
     def __init__(self, stack: AsyncExitStack) -> None:
-        self.front, self.stack, self.tokens = first_of_free_ports(4), stack, 0
+        self.front, self.stack, self.tokens = first_of_free_ports(10), stack, 0
         self.url = f"ws://127.0.0.1:{self.front}"
         self.own = [f"ws://127.0.0.1:{self.front + index}" for index in (1, 2, 3)]
         config = ClusterConfig(
@@ -81,9 +81,11 @@ async def behind(proxy: str, folder: Path) -> AsyncIterator[Zone]:
         if proxy == "haproxy":
             await stack.enter_async_context(run_haproxy(folder, zone.own, port=zone.front))
         elif proxy != "none":
+            # As where every gateway's port is listed on every machine.
+            unused = [f"ws://127.0.0.1:{zone.front + index}" for index in range(4, 10)]
             edits = {"hash $arg_route consistent": "least_conn"} if proxy == "no hash" else {}
             await stack.enter_async_context(
-                run_nginx(folder, zone.own, edits=edits, port=zone.front)
+                run_nginx(folder, zone.own + unused, edits=edits, port=zone.front)
             )
         await zone.join(1, zone.own[1])
         await zone.find_ways()
