@@ -217,7 +217,7 @@ class Broadcaster:
     def _fan_out(self, broadcast: Said, *, exclude: ConnectionId | None) -> None:
         upstream = self._gateway.upstreams.of(broadcast.topic)
         now = self._gateway.now.instant
-        if upstream.takes_broadcasts(now) and self._outbound_quota.take(size_of([broadcast]), now):
+        if upstream.takes_broadcasts and self._outbound_quota.take(size_of([broadcast]), now):
             self.batches.setdefault(upstream.shard, []).append(broadcast)
         else:
             self.counts["kept_here"] += 1
@@ -274,11 +274,7 @@ class Broadcaster:
         batches, self.batches = self.batches, {}
         for shard, batch in batches.items():
             upstream = self._gateway.upstreams.at(shard)
-            if (
-                upstream
-                and upstream.worker
-                and upstream.takes_broadcasts(self._gateway.now.instant)
-            ):
+            if upstream and upstream.worker and upstream.takes_broadcasts:
                 if upstream.overlap is not None:
                     upstream.overlap.note_own(batch)
                 yield upstream.worker, Broadcasts(shard, batch)

@@ -28,18 +28,18 @@ class Overlap:
         self._hears_until = now + span_ms
         #: By then the new replica has sent its copy of all that the old one has.
         self.until = now + 2 * span_ms
-        #: {hash of a broadcast: how many more came from the new replica than from the old one}.
-        self._lead: Counter[int] = Counter()
+        #: {broadcast: how many more came from the new replica than from the old one}.
+        self._lead: Counter[Said] = Counter()
 
     def fresh(self, sender: NodeId, broadcasts: list[Said], now: Instant) -> list[Said]:
         """Return those broadcasts of one replica that the other has not sent first."""
         step, found = -1 if sender == self.old else 1, list[Said]()
         for one in broadcasts if step > 0 or now < self._hears_until else ():
-            self._lead[key := hash(one)] += step
-            if self._lead[key] * step > 0:
+            self._lead[one] += step
+            if self._lead[one] * step > 0:
                 found.append(one)
         return found
 
     def note_own(self, broadcasts: list[Said]) -> None:
         """Count the gateway's own broadcasts, which an old replica of release 0.5.0 sends back."""
-        self._lead.update(map(hash, broadcasts))
+        self._lead.update(broadcasts)

@@ -209,6 +209,8 @@ class Upstreams:
         late: list[Upstream] = []
         for upstream in self.by_shard:
             name = upstream.worker
+            if upstream.overlap is not None and self._context.now.instant >= upstream.overlap.until:
+                upstream.overlap = None
             if name is not None and (name in silent or self.workers.is_worse(upstream, name)):
                 state = self.workers[name]
                 if name not in silent and upstream.shard in state.ready:
