@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import Final
 
 import numpy as np
 
@@ -19,6 +20,9 @@ from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.systems import DaySystem, Running
 
 __all__ = ["measure_together"]
+
+#: Connects need both cores, so the systems take short turns at them.
+_CONNECTS_PER_TURN: Final = 1_000
 
 
 def measure_together(
@@ -42,9 +46,13 @@ def measure_together(
         with ThreadPoolExecutor(len(systems)) as pool, contextlib.ExitStack() as stack:
             sides = []
             for system, figures in in_turn(run, zip(systems, found, strict=True)):
-                step(f"{prefix}: {plan.users:,} users connect to {system.title}")
+                step(f"{prefix}: {system.title} starts")
                 running, load = stack.enter_context(started(system, plan, schedule.sessions))
                 sides.append(_Side(running, load, schedule, figures))
+            step(f"{prefix}: {plan.users:,} users connect")
+            for turn, first in enumerate(range(0, plan.users, _CONNECTS_PER_TURN)):
+                for side in in_turn(turn, sides):
+                    side.connect(first, min(_CONNECTS_PER_TURN, plan.users - first))
             with around_day(schedule):
                 step(f"{prefix}: the day")
                 list(pool.map(_Side.play, sides))
@@ -54,19 +62,25 @@ def measure_together(
 
 
 class _Side:
-    """A system with its clients, which the constructor connects. It adds to `figures`."""
+    """A system with its clients. It adds to `figures`."""
 
     def __init__(
         self, running: Running, load: DayLoad, schedule: Schedule, figures: list[Figure]
     ) -> None:
         self._load, self._schedule, self._add = load, schedule, figures.append
-        self._meter, users = Meter(running), schedule.plan.users
+        self._meter, self._connects_s = Meter(running), 0.0
         self._empty_bytes = self._meter.resident_bytes()
-        load.connect(users)
-        used, _ = self._meter.used()
-        self._add(Figure("CPU per connect with its list", users, used.per(users) / 1e3, "ms"))
+
+    def connect(self, first: int, count: int) -> None:
+        self._meter.start()
+        self._load.connect(count, first)
+        self._connects_s += self._meter.used()[0].cpu_s
 
     def play(self) -> None:
+        users = self._schedule.plan.users
+        self._add(
+            Figure("CPU per connect with its list", users, 1e3 * self._connects_s / users, "ms")
+        )
         self._load.run("play", self._schedule.warm_up)
         self._load.run("reset")
         self._meter.start()

@@ -166,7 +166,7 @@ class GrowthPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     def slow(self, nodes: int) -> int:
         """Return by what factor real nodes are slowed, so that all fit one core with their load."""
-        return 2 * nodes
+        return 3 * nodes
 
 
 QUICK_GROWTH: Final = GrowthPlan(nodes=(2, 4), users=100, simulated_s=0.3, real_s=2.0)

@@ -384,7 +384,30 @@ async def test_frames_that_wait_for_a_batch_are_read_before_their_connection_end
     driver.received(connection, '{"type":"sub","topics":["room:a"]}')
     assert machine.events == []
     driver.closed(connection) if ends == "closed" else driver.drain("test")
+    if ends == "closed":
+        assert (machine.events, ticker.waiting) == ([], 2), "a close does not end the batch"
+        ticker.catch_up()
     assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
+
+
+async def test_a_hello_waits_for_the_batch_with_the_frames_behind_it() -> None:
+    machine, log, ticker = Machine(), [], Ticker(Knobs(batch_ms=3_600_000))
+    driver = GatewayDriver(
+        machine,
+        verifier=TokenVerifier(None),
+        send_peer=lambda _to, _messages: None,
+        on_broken=log.append,
+        ticker=ticker,
+    )
+    ticker._schedule._is_busy = True
+    connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+    driver.received(connection, '{"type":"sub","topics":["room:a"]}')
+    await asyncio.sleep(0)
+    assert (machine.events, ticker.waiting) == ([], 2)
+    ticker.catch_up()
+    await asyncio.sleep(0)
+    assert machine.events[2:] == [ClientSent(connection, Sub(topics=["room:a"]))]
+    driver.stop("the end")
 
 
 async def test_a_message_skips_the_batch_but_not_its_clients_frames_nor_an_overload() -> None:
