@@ -73,7 +73,8 @@ def elsewhere(worker):
     return (int(worker[-1]) + 1) % 4
 
 
-def test_all_gateways_use_the_serving_replicas_and_return_to_them_after_a_restart():
+@pytest.mark.slow
+def test_all_gateways_use_the_serving_replicas_and_return_a_minute_after_a_restart():
     world = cluster()
     serving = serving_replicas(world.supervisors["a"].layout, shards=SHARDS)
     assert attachments(world) == {serving}
@@ -81,6 +82,8 @@ def test_all_gateways_use_the_serving_replicas_and_return_to_them_after_a_restar
     world.client("ann", gateways=[1])
     friend = watch(world, [2], users=["ann"], topics=[])
     world.kill("a/w0", restart_after_ms=2_000)
+    world.run(50_000)
+    assert not any("a/w0" in workers_at(world, gateway) for gateway in (1, 2, 3))
     world.run(15_000)
     assert attachments(world) == {serving}
     assert statuses(friend, "ann") == ["online"]
@@ -97,6 +100,17 @@ def test_a_spare_gets_entries_with_the_idle_rounds(nodes, is_batched):
         world.run(60)
         assert statuses(friend, "ann")[-1] == status
     assert (deltas.count[PRESENCE] <= 2) == is_batched
+
+
+@pytest.mark.slow
+def test_no_gateway_returns_to_a_node_that_stalls_again_and_again():
+    world = cluster()
+    for _ in range(4):
+        world.pause("a/w0")
+        world.run(2_500)
+        world.resume("a/w0")
+        world.run(6_000)
+        assert not any("a/w0" in workers_at(world, gateway) for gateway in (1, 2, 3))
 
 
 def test_a_gateway_at_the_spare_gets_changes_at_once():
@@ -137,6 +151,7 @@ def test_the_loss_of_a_serving_replica_loses_no_confirmed_write_and_no_change(af
     assert [statuses(friend, one)[-1] for one in ["ann", *same[:2]]] == ["dnd", "offline", "away"]
 
 
+@pytest.mark.slow
 def test_messages_come_once_while_all_gateways_return_to_the_serving_replica():
     world = cluster()
     layout = world.supervisors["a"].layout
@@ -149,7 +164,7 @@ def test_messages_come_once_while_all_gateways_return_to_the_serving_replica():
     bob.ask(Listen(topic=ROOM))
     world.run(1_000)
     world.kill(serving, restart_after_ms=2_500)
-    world.run(2_400)
+    world.run(62_000)
     assert not any(serving in one for one in map(partial(workers_at, world), others))
     for number in range(1_000):
         speakers[number % 12].ask(Speak(topic=ROOM, event="line", payload=number))

@@ -21,7 +21,7 @@ class LevellingRounds:
     """The I/O of a `Leveller`. `ask` calls a method of a seat, and returns None if that fails."""
 
     def __init__(self, config: ClusterConfig, ask: Callable[..., Awaitable[Any]]) -> None:
-        self._ask = ask
+        self._ask, self._has_homes = ask, config.homes
         #: Whether any gateway of a machine can pass a connection to the others.
         self._hands_over = bool(config.pool_port) and config.sockets is SocketLibrary.PICOWS
         self._leveller, self._ways = Leveller(), WayFinder()
@@ -31,7 +31,7 @@ class LevellingRounds:
         urls = {one.name: one.url for one in directory.gateways}
         if len(urls) <= 1:
             return
-        answers = await self._ask_all([*urls], "home_sizes")
+        answers = await self._ask_all([*urls] if self._has_homes else [], "home_sizes")
         sizes = {name: answer for name, answer in answers.items() if answer is not None}
         has_homes = any(sizes.values())
         if not (has_homes or moves_homeless):

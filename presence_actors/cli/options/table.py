@@ -389,6 +389,7 @@ OPTIONS: Final = (
         field="config.proxies",
     ),
     Option("reads_need_scope", SWITCH, "Allow only app servers to read over HTTP."),
+    Option("homes", SWITCH, "Send the clients of one home to one gateway."),
     Option("sockets", choice(SocketLibrary), "Library that serves WebSockets."),
     Option("webhook", TEXT, "URL to notify when a user's status changes, or a trigger fires."),
     Option(

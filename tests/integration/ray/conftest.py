@@ -35,6 +35,7 @@ def start_cluster(state_dir: Path, *, token_key: bytes | None = None, **changes:
     """Start a cluster with a custom configuration. The caller must `stop` it."""
     settings = {
         "faults": True,
+        "homes": False,  # The tests choose their clients' gateways.
         "knobs": SHORT_KNOBS,
         "open" if token_key else "dev": True,
         **changes,

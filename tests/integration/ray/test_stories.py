@@ -59,6 +59,7 @@ def scenario_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clust
     """Yield a cluster that allows faults and uses short leases."""
     state_dir = tmp_path_factory.mktemp("stories")
     config = ClusterConfig(
+        homes=False,
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
