@@ -53,6 +53,7 @@ def two_zones(states: Path, *, token_key: bytes | None = None) -> Iterator[TwoZo
         shards=8,
         port=first_of_free_ports(2),
         faults=True,
+        homes=False,
         knobs=REAL_KNOBS,
         **access,
     )
@@ -64,6 +65,7 @@ def two_zones(states: Path, *, token_key: bytes | None = None) -> Iterator[TwoZo
             shards=8,
             port=first_of_free_ports(2),
             faults=True,
+            homes=False,
             knobs=REAL_KNOBS,
             **access,
         )

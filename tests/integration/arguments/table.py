@@ -91,7 +91,7 @@ KIT_ONLY_IN_TYPESCRIPT = {
 
 # A client is that of `user`, by default Alice. It has joined the room `c`, and watches Bob.
 _PERMIT = {"permit": "$permit"}
-_CONNECT = {"urls": "$url", "token": "$token", "device": "web", "status": "online"}
+_CONNECT = {"urls": "$url", "token": "$token", "device": "web", "status": "online", "home": "acme"}
 
 PYTHON_CLIENT = {
     "connect": [
