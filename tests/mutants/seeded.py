@@ -440,8 +440,8 @@ MUTANTS: Final = (
     Mutant(
         "return to a worker that still reports the others as silent",
         "presence_actors/core/gateway/upstream/workers.py",
-        "(is_better and has_recovered)",
-        "is_better",
+        " and now >= state.recovers_at)",
+        ")",
         "tests/unit/core/gateway/upstream/test_upstreams.py",
         "was_out",
     ),
