@@ -21,7 +21,7 @@ const { createRoot } = ours("react-dom/client")
 const hooks = await import("../js/react.js")
 
 const ROUND_MS = 60_000
-/** What is to be closed after the round. */
+/** The caller closes these after the round. */
 const closers = []
 
 const forOwn = async (s, call) => {
