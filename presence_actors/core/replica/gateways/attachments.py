@@ -12,8 +12,7 @@ A worker has one stream to each incarnation of a gateway, for all its shards (`G
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -43,6 +42,7 @@ from presence_actors.core.messages import (
     Verdict,
 )
 from presence_actors.core.replica.context import Context
+from presence_actors.core.replica.gateways.watched_topics import WatchedTopics
 from presence_actors.core.replica.store import Interest
 from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Outbox, Stream
@@ -66,8 +66,8 @@ class AttachedGateway:
         self, gateway: NodeId, number: int, stream: Stream | None, last_message_at: Instant
     ) -> None:
         self.gateway = gateway
-        #: Shared by the topics that no other gateway watches.
-        self.alone = (gateway,)
+        #: What stands for it in `WatchedTopics`, and the number of its topics there.
+        self.watcher = self.topics = 0
         self.number = number
         #: Cleared when the first changes enter the stream.
         self.is_new = True
@@ -86,7 +86,6 @@ class AttachedGateway:
         self.whole = True
         #: Rows that superseded entries of the gateway. Such an entry has moved rather than ended.
         self.superseded: dict[Key, Row] = {}
-        self.topics: dict[Topic, None] = {}
         #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
         self.resumed_topics: dict[Topic, None] = {}
         self.cursors = NO_VECTORS
@@ -134,9 +133,9 @@ class AttachedGateway:
         (opening or self._pending)[which].put(row)
         self.is_dirty = True
 
-    def gather_for_all(self, row: Row) -> None:
+    def gather_for_all(self, row: Row, watchers: int) -> None:
         """Buffer a record that goes to every gateway, unless it is an intent that has to wait."""
-        if row.stamp > self.intents_after or row.key[2] != INTENT_KEY or row.key[0] in self.topics:
+        if row.stamp > self.intents_after or row.key[2] != INTENT_KEY or watchers & self.watcher:
             self.gather(DURABLE, row)
 
     def gather_superseding(self, row: Row) -> None:
@@ -283,10 +282,8 @@ class AttachedGateways:
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
         self._attachments: dict[NodeId, AttachedGateway] = {}
-        #: {topic: the gateways that watch it, in insertion order}. No topic is without one.
-        self._watchers: dict[str, tuple[NodeId, ...]] = {}
-        #: The removed attachments whose topics still list them in `_watchers`.
-        self._removed: deque[AttachedGateway] = deque()
+        self._watched = WatchedTopics()
+        self._watchers = self._watched.watchers
         #: The cached result of `interest`. Cleared when attachments or watched topics change.
         self._interest: Interest | None = None
 
@@ -314,6 +311,7 @@ class AttachedGateways:
         """Create an attachment, replacing any earlier one of the same incarnation."""
         self.remove(gateway)
         attachment = AttachedGateway(gateway, number, stream, now.instant)
+        attachment.watcher = self._watched.new_watcher()
         self._interest = None
         self._attachments[gateway] = attachment
         return attachment
@@ -335,47 +333,34 @@ class AttachedGateways:
         attachment = self._attachments.pop(gateway, None)
         if attachment is not None:
             self._interest = None
-            self._removed.append(attachment)
+            self._watched.release(attachment.watcher)
             self.tidy()
 
     def tidy(self) -> None:
-        """Take a removed attachment off the next few of its topics."""
-        if not self._removed:
-            return
-        old = self._removed[0]
-        new = self._attachments.get(old.gateway)
-        for _ in range(min(len(old.topics), TOPICS_PER_SEGMENT_MAX)):
-            topic, _nothing = old.topics.popitem()
-            if new is None or topic not in new.topics:
-                self._unlist(old.gateway, topic)
-        if not old.topics:
-            self._removed.popleft()
+        """Take removed attachments off the next few topics."""
+        self._watched.tidy()
 
     def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Register a gateway's interest in a topic."""
         self._interest = None
-        attachment.topics[topic] = None
-        others = self._watchers.setdefault(topic, attachment.alone)
-        if attachment.gateway not in others:
-            self._watchers[topic] = (*others, attachment.gateway)
+        attachment.topics += self._watched.add(attachment.watcher, topic)
 
     def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Remove a gateway's interest in a topic."""
-        attachment.resumed_topics.pop(topic, None)
-        attachment.topics.pop(topic, None)
-        self._unlist(attachment.gateway, topic)
-
-    def _unlist(self, gateway: NodeId, topic: Topic) -> None:
         self._interest = None
-        if others := [one for one in self._watchers.pop(topic, ()) if one != gateway]:
-            self._watchers[topic] = tuple(others)
+        attachment.resumed_topics.pop(topic, None)
+        attachment.topics -= self._watched.discard(attachment.watcher, topic)
 
-    def watchers_of(self, topic: str) -> Iterable[AttachedGateway]:
+    def watchers_of(self, topic: str) -> list[AttachedGateway]:
         """Return the attachments that watch a topic."""
-        listed = self._watchers.get(topic, ())
-        if not self._removed:
-            return map(self._attachments.__getitem__, listed)
-        return [one for one in map(self._attachments.get, listed) if one and topic in one.topics]
+        if watchers := self._watchers.get(topic):
+            return [one for one in self._attachments.values() if watchers & one.watcher]
+        return []
+
+    def gather_for_all(self, row: Row) -> None:
+        """Buffer a record that goes to every gateway."""
+        for attachment in self._attachments.values():
+            attachment.gather_for_all(row, self._watchers.get(row.key[0], 0))
 
     def interest(self, hasher: KeyHasher) -> Interest | None:
         """Return the topics and gateways for which rows are extracted from a batch.
@@ -424,7 +409,7 @@ class AttachedGateways:
         """
         for row in context.store.durable.holder_rows(FOR_ALL):
             if not attachment.cursors[DURABLE].covers(row.origin, row.stamp):
-                attachment.gather_for_all(row)
+                attachment.gather_for_all(row, self._watchers.get(row.key[0], 0))
         self._look_up_resumed(attachment, context)
 
     def follow(self, attachment: AttachedGateway, body: Operations, context: Context) -> None:

@@ -193,7 +193,7 @@ def test_only_the_rest_of_a_large_update_waits_for_the_window_of_parts() -> None
 
 
 def test_the_watchers_of_a_topic_follow_watch_and_unwatch() -> None:
-    """Each is listed once, in insertion order. A topic without watchers is forgotten."""
+    """Each is listed once. A topic without watchers is forgotten."""
     attached = AttachedGateways(KNOBS)
     first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
     for one in (second, first, second):
@@ -201,11 +201,11 @@ def test_the_watchers_of_a_topic_follow_watch_and_unwatch() -> None:
     attached.unwatch(first, ALICE)
     assert list(attached.watchers_of(ALICE)) == []
     attached.watch(second, ALICE)
-    assert list(attached.watchers_of(LOBBY)) == [second, first]
+    assert list(attached.watchers_of(LOBBY)) == [first, second]
     assert list(attached.watchers_of(ALICE)) == [second]
     attached.unwatch(second, LOBBY)
     assert (list(attached.watchers_of(LOBBY)), attached.topics_watched) == ([first], 2)
-    assert list(second.topics) == [ALICE]
+    assert second.topics == 1
     attached.unwatch(first, LOBBY)
     assert attached.topics_watched == 1
 

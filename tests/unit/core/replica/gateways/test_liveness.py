@@ -13,7 +13,7 @@ from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.shared.returns import WorkerReturns
-from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, incarnation
+from tests.unit.core.builders import G0, G1, WALL, at, incarnation
 
 KNOBS = Knobs()
 SILENT = KNOBS.unreachable_after_ms
@@ -88,7 +88,7 @@ def test_an_impossible_counter_silences_no_gateway() -> None:
 @pytest.mark.parametrize(("is_synced", "vouches"), [(True, True), (False, False)])
 def test_only_a_synced_replica_vouches_for_a_gateway_with_topics(is_synced, vouches) -> None:
     found, attachment = liveness(), AttachedGateway(G0, 1, None, Instant(100))
-    attachment.whole, attachment.beat, attachment.topics[LOBBY] = True, 90, None
+    attachment.whole, attachment.beat, attachment.topics = True, 90, 1
     found.note_attached(attachment, at(100), is_synced=is_synced)
     assert found.reports()[0] == GatewayReport(G0, None, 90 if vouches else 0)
 
