@@ -2,13 +2,13 @@
 
 Eight busy nodes need eight cores. So time runs slower here: each node gets its events at a fraction
 of the plan's rate, and `--knob` stretches its timers by as much. Its batches thus have the size
-that they would have on a core of its own. The servers are otherwise as they are shipped.
+that they would have on a core of its own. Apart from that and `slowed/sitecustomize.py`, the
+servers are as they are shipped.
 
 The limits of this method:
 
 - The servers and the load share one core, so every batch finds cold caches.
-- A node waits only 1 ms for its peers, which is no setting. Here they are later, which costs ticks.
-- A node decides by itself whether it works in batches. The report says how much it did.
+- Ray's threads are not slowed, so they interrupt each event far more often than they would.
 - The baseline has no timer to stretch. It wakes up for each event, and would do so less when busy.
 - Node.js compiles its code as it warms up, so the connects of so few users cost it more than usual.
 - A delay is stretched too, so compare it only between versions of ours.
@@ -51,6 +51,7 @@ _STRETCHED: Final = (
     *("resend_ms", "gateway_beat_ms", "gateway_lease_ms", "peer_silence_ms"),
     *("unreachable_after_ms", "snapshot_wait_ms", "interest_linger_ms", "grace_connection_ms"),
 )
+_SLOWED: Final = Path(__file__).with_name("slowed")
 _PRINT_KNOBS: Final = """
 import msgspec, presence_actors.config
 print(msgspec.json.encode(presence_actors.config.Knobs()).decode())
@@ -70,7 +71,10 @@ def slowed(installation: Installation, plan: GrowthPlan) -> DaySystem:
         knobs = msgspec.json.decode(installation.ask(folder, "-c", _PRINT_KNOBS))
         knobs["interest_linger_ms"] = plan.linger_ms
         flags = [f"--knob={name}={knobs[name] * plan.slow(nodes)}" for name in _STRETCHED]
-        return running_installed(installation, folder, key, nodes, *flags)
+        sources = os.pathsep.join(filter(None, [installation.sources, str(_SLOWED)]))
+        variables = {"PRESENCE_BENCH_SLOW": str(plan.slow(nodes))}
+        patched = msgspec.structs.replace(installation, sources=sources, variables=variables)
+        return running_installed(patched, folder, key, nodes, *flags)
 
     return DaySystem(name=installation.title, title=installation.title, setup="", run=run)
 

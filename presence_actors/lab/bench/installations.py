@@ -30,6 +30,7 @@ class Installation(msgspec.Struct, frozen=True, kw_only=True):
     python: str
     #: The value of PYTHONPATH.
     sources: str = ""
+    variables: dict[str, str] = {}
 
     def process(
         self, folder: Path, *arguments: str
@@ -58,7 +59,8 @@ class Installation(msgspec.Struct, frozen=True, kw_only=True):
         return done.stdout
 
     def _environment(self, folder: Path) -> dict[str, str]:
-        return {**os.environ, "PYTHONPATH": self.sources, "PRESENCE_STATE_DIR": str(folder)}
+        own = {"PYTHONPATH": self.sources, "PRESENCE_STATE_DIR": str(folder)}
+        return {**os.environ, **self.variables, **own}
 
 
 THIS: Final = Installation(

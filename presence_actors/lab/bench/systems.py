@@ -157,7 +157,7 @@ def _access_flags(installation: Installation, folder: Path, token_key: bytes | N
     if token_key is None:
         return ["--dev"]
     # The systems beside ours check no permissions either. Release 0.5.0 needs no flag for that.
-    has_flag = installation is THIS or b"--open " in installation.ask(
+    has_flag = installation.title == THIS.title or b"--open " in installation.ask(
         folder, *COMMAND, "up", "--help"
     )
     return [*["--open"] * has_flag, f"--jwt-key-file={_key_file(folder / 'token.key', token_key)}"]
