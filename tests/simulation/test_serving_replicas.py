@@ -18,7 +18,8 @@ from presence_actors.core.shared.placement import members_of, serving_replicas, 
 from presence_actors.core.vocabulary import Bye, Intent, Listen, Ok, Set, Speak, Sub
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
-from tests.simulation.steering import ROOM, asks, statuses, watch
+from tests.simulation.steering import ROOM, asks, status_frames, statuses, watch
+from tests.simulation.test_sick_machine import machines
 from tests.simulation.zone_traffic import Crossings
 
 pytestmark = pytest.mark.simulation
@@ -149,6 +150,49 @@ def test_the_loss_of_a_serving_replica_loses_no_confirmed_write_and_no_change(af
     world.run(3_000)
     friend = watch(world, [int(spare[-1])], users=["ann", *same[:2]], topics=[])
     assert [statuses(friend, one)[-1] for one in ["ann", *same[:2]]] == ["dnd", "offline", "away"]
+
+
+#: {how she goes: the seconds of the promise's table}. She may have returned to a lost machine.
+WAITS = {
+    "crash": {"bye": 3, "breaks": 16, "silent": 76, "vanishes": 79},
+    "power": {"bye": 24, "breaks": 100, "silent": 100, "vanishes": 100},
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", WAITS)
+def test_the_times_of_the_promise_hold_after_the_loss_of_a_serving_replica_among_eight(fault):
+    world = machines(8)
+    world.check_every = world.encode_every = 100_000
+    lost, _ = replicas_for(world, "ann")
+    names = (f"user{number}" for number in range(100))
+    served = (one for one in names if replicas_for(world, one)[0] == lost)
+    users, place = dict(zip(WAITS[fault], served, strict=False)), int(lost[-1])
+    clients = {
+        way: world.client(user, gateways=[place if way == "vanishes" else (place + 1) % 8])
+        for way, user in users.items()
+    }
+    friend = watch(world, [(place + 2) % 8], users=users.values(), topics=[])
+    world.run(3_000)
+    assert {one.status for one in friend.machine.statuses.values()} == {"online"}
+    clients["breaks"].vanish()
+    clients["silent"].freeze()
+    clients["vanishes"].freeze()
+    world.run(100)
+    began = world.elapsed_ms
+    if fault == "power":
+        world.power_off(lost)
+    else:
+        world.kill(lost, restart_after_ms=2_000)
+    clients["bye"].ask(Bye())
+    for way, seconds in WAITS[fault].items():
+
+        def is_gone(user=users[way]):
+            return any(
+                one.status == "offline" and one.certain for one in status_frames(friend, user)
+            )
+
+        assert world.run_until(is_gone, began + 1_000 * seconds - world.elapsed_ms), way
 
 
 @pytest.mark.slow
