@@ -96,6 +96,8 @@ class Detours:
     def __init__(self, node: NodeId, knobs: Knobs, clocks: PeerClocks) -> None:
         self._clocks = clocks
         self._node, self._name, self._knobs = node, name_of(node), knobs
+        #: Two frames that are each this late make a worker's answer late, which can cause marks.
+        self._late_ms = knobs.peer_silence_ms // 2
         self._workers: list[NodeName] = []
         #: Empty in a zone that is too small for detours.
         self.peers: dict[NodeName, _Peer] = {}
@@ -147,7 +149,7 @@ class Detours:
             late_ms += peer.newest - probe.sent
         elif now - peer.detoured_at < span_ms <= now - peer.heard_at:
             return  # `late_ms` may be that of a frame which has overtaken this one.
-        if late_ms < span_ms:
+        if late_ms < self._late_ms:
             peer.heard_at = now
 
     def _probe_in(self, frame: MessagesReceived) -> Detour | None:
@@ -180,7 +182,7 @@ class Detours:
         if detour.messages:
             peer.detoured_at = now
             return True, []
-        if self._clocks.age_ms(detour.sender, detour.sent, now) < self._knobs.peer_silence_ms:
+        if self._clocks.age_ms(detour.sender, detour.sent, now) < self._late_ms:
             peer.way, peer.way_until = through, now + 2 * self._knobs.peer_silence_ms
         # A worker sends a gateway nothing without a beat, so it cannot wait for a frame to ask.
         return False, self._ask(name, peer, now)
