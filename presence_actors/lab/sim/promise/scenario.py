@@ -318,7 +318,9 @@ class Promise(Scenario):
         self._troubles.strike(machine, span_ms)
 
     def _power_on(self, machine: NodeName, fate: Fate, off_ms: int) -> None:
-        self._machines.power_on(machine, fate)
+        # Nobody opens closed shards here. The scenario of starts has that operator.
+        is_awaited = self._troubles.is_awaited(machine)
+        self._machines.power_on(machine, Fate.RETURNS if is_awaited else fate)
         self.record.lost_disks += [(off_ms, zone_of(machine))] * (machine in self._machines.fates)
 
     def _drain(self, line: Line, machines: list[NodeName]) -> None:

@@ -4,7 +4,7 @@ This follows from the faults, and from where the processes run. It never asks th
 
 A machine is *sick* while a fault strikes it, while it reaches fewer than half of its zone's
 machines that know of it, and while one of its links is broken with no healthy machine to go round
-by. A shard is *out* at a machine that reaches no healthy one of its zone with the shard's data.
+by that both ends know. A shard is *out* at a machine that reaches no healthy one of its zone with the shard's data.
 Nothing is demanded of either. Nor is it in the moment after a fault strikes, in which gateways
 change their replicas. After three outages in a row, a machine's fault lasts until it has been
 steady a minute.
@@ -94,6 +94,10 @@ class Troubles:
         if count >= _OUTAGES <= self._plan.workers:
             self.aftermath_until = max(self.aftermath_until, now + span_ms + _STEADY_MS)
 
+    def is_awaited(self, machine: NodeName) -> bool:
+        """Return whether a machine may alone have a write, so that its loss needs an operator."""
+        return any(machine in alone for alone in self._alone.values())
+
     def note_overload(self, zone: str, span_ms: int) -> None:
         """Record that gateways of a zone turn clients away."""
         self._overloads[zone] = self._world.elapsed_ms + span_ms
@@ -178,6 +182,7 @@ class Troubles:
             and world.place_of(worker) == (third := worker.name)
             and not self._is_down(third)
             and not any(cut.separates(third, end) for cut in cuts for end in ends)
+            and all(world.started_ms[worker.node] <= self._uninformed.get(e, NEVER) for e in ends)
             for worker in world.workers_of(zone_of(ends[0]))
             if worker.name not in ends
         )
@@ -229,7 +234,9 @@ class Troubles:
                 alone.pop(here, None)
             else:
                 alone[here] = now
-        for there in [at for at, last in alone.items() if holders and now - last > _OUTLIVED_MS]:
+        # A replaced node serves nobody, so nothing is done without the others on its word.
+        serves = any(world.processes[w.name] is w and self._has_data(w, shard) for w in replicas)
+        for there in [at for at, last in alone.items() if serves and now - last > _OUTLIVED_MS]:
             del alone[there]
         removed = {at for at, fate in world.fates.items() if fate is Fate.REMOVED}
         machines = {*machines_of(self._plan, zone)} - removed - {*world.absent}
