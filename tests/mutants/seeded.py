@@ -1592,7 +1592,7 @@ MUTANTS: Final = (
     Mutant(
         "take a late link for a sound one",
         _DETOURS,
-        "if late_ms < span_ms:",
+        "if late_ms < self._late_ms:",
         "if True:",
         _GRAY,
         "causes_no_mark and late",

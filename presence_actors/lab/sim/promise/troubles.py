@@ -4,10 +4,10 @@ This follows from the faults, and from where the processes run. It never asks th
 
 A machine is *sick* while a fault strikes it, while it reaches fewer than half of its zone's
 machines that know of it, and while one of its links is broken with no healthy machine to go round
-by that both ends know. A shard is *out* at a machine that reaches no healthy one of its zone with the shard's data.
-Nothing is demanded of either. Nor is it in the moment after a fault strikes, in which gateways
-change their replicas. After three outages in a row, a machine's fault lasts until it has been
-steady a minute.
+by that both ends know. A shard is *out* at a machine that reaches no healthy one of its zone with
+the shard's data. Nothing is demanded of either. Nor is it in the moment after a fault strikes, in
+which gateways change their replicas. After three outages in a row, a machine's fault lasts until it
+has been steady a minute.
 
 A shard that has lost all its replicas has its data again once it may open from the files. That
 takes more than half of the machines, and each one on which a replica has lately gone on alone. A
