@@ -266,3 +266,22 @@ def test_a_change_crosses_to_another_zone_once_between_the_serving_replicas():
     assert {statuses(friend, user)[-1] for user in USERS} == {"away"}
     world.run(1_000)
     assert crossings.rows == len(USERS)
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_list_shows_a_hidden_user_like_an_absent_one_while_their_shard_changes_replicas(lost):
+    world = cluster()
+    replicas = replicas_for(world, "ann")
+    absent = next(one for one in USERS if replicas_for(world, one) == replicas)
+    here = next(one for one in range(4) if f"a/w{one}" not in replicas)
+    asks(world, world.client("ann", gateways=[here]), Intent(status="invisible"), within_ms=1_000)
+    friend = watch(world, [here], users=[], topics=[])
+    for replica in replicas[:lost]:
+        world.kill(replica, restart_after_ms=None)
+    while all(one.attached for one in world.gateway(here).inspect().attachments):
+        world.run(1)
+    friend.ask(Sub(users=["ann", absent]))
+    for _ in range(400):
+        world.run(10)
+        assert statuses(friend, "ann") == statuses(friend, absent)
+    assert statuses(friend, "ann")[-1] == ("offline" if lost == 1 else "unknown")
