@@ -342,11 +342,15 @@ def test_a_dead_incarnation_missing_from_a_cursor_does_not_roll_the_reader_back(
     slow = Disturbed(Faults(delay=1.0, delay_ms=3 * HORIZON_KNOBS.gateway_lease_ms // 4))
     world.network.impair(slow, [(W[0], G[0])])
     assert world.run_until(lambda: dead not in source.vector, 3_000)
+    world.cut([G[0]], W[:3], one_way=True)  # Otherwise a detour may bring the change.
     alice.ask(Set(topic=ROOM, meta={"n": 2}))
     assert world.run_until(lambda: numbers(reader) == [1, 2], 200)
     world.drop(reader)
     assert world.run_until(lambda: reader.link is not None and reader.link[0] == G[0], 200)
     assert numbers(other) == [1]
+    assert dead in world.gateway(0)._gateway.upstreams.by_shard[0].progress.vectors[PRESENCE]
+    world.run(50)
+    world.heal()
     world.run(_QUIET_MS)
     assert [numbers(client) for client in (reader, other)] == [[1, 2], [1, 2]]
 
