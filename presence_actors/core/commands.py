@@ -11,11 +11,12 @@ from presence_actors.core.entries import Activities, Device, Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.vocabulary import Amend, Intent
+from presence_actors.core.vocabulary import Amend, Intent, Window
 
 __all__ = [
     "AccessCommand",
     "AmendIntent",
+    "ChangeGroup",
     "CheckAccess",
     "Choose",
     "ClearActivity",
@@ -24,11 +25,14 @@ __all__ = [
     "FindHidden",
     "FindSources",
     "Forget",
+    "GroupCommand",
     "Hide",
     "IntentCommand",
     "Kick",
+    "ListMembers",
     "Privacy",
     "Publish",
+    "ReadGroup",
     "ReadIntent",
     "ReadPrivacy",
     "Revoke",
@@ -243,6 +247,30 @@ class FindHidden(msgspec.Struct, frozen=True, tag=True):
     occupants: list[tuple[UserId, WallMs | None]]
 
 
+class ChangeGroup(msgspec.Struct, frozen=True, tag=True):
+    """Add members to a group, each with her key, and remove others."""
+
+    group: str
+    add: dict[UserId, str] = {}
+    remove: list[UserId] = []
+    #: Whether to remove all that `add` does not name.
+    replaces: bool = False
+
+
+class ListMembers(msgspec.Struct, frozen=True, tag=True):
+    """Ask for all members of a group, with their keys."""
+
+    group: str
+
+
+class ReadGroup(msgspec.Struct, frozen=True, tag=True):
+    """Ask for a group's counts and a window, which may be empty, as the caller sees them."""
+
+    group: str
+    window: Window
+
+
+GroupCommand = ChangeGroup | ListMembers | ReadGroup
 AccessCommand = (
     Hide
     | ShareLastSeen
@@ -256,4 +284,4 @@ AccessCommand = (
 IntentCommand = Choose | AmendIntent | ReadIntent
 WalkCommand = FindSources | FindHidden
 _UserCommand = Kick | IntentCommand | Publish | Withdraw | Forget | Explain
-Command = _UserCommand | WalkCommand | AccessCommand | WhenGone
+Command = _UserCommand | WalkCommand | AccessCommand | WhenGone | GroupCommand

@@ -18,7 +18,9 @@ from presence_actors.core.stored import Restored, ShardChanges, ShardKey, Stored
 from presence_actors.core.vocabulary import (
     Entry,
     Err,
+    GroupCounts,
     Leave,
+    Members,
     OwnIntent,
     Quality,
     ServerMessage,
@@ -255,6 +257,11 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     hidden: list[Occupant] = []
     #: For `WhenGone`: whether it has ended an armed trigger, if the replica says so.
     ended: bool | None = None
+    #: The answers to `ChangeGroup`, to `ListMembers` and to `ReadGroup`.
+    size: int = 0
+    members: dict[UserId, str] = {}
+    counts: GroupCounts | None = None
+    window: Members | None = None
 
 
 ReplicaEffect = Send | Report | Notify | NotifyGone | Confirmed

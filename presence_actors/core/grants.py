@@ -17,10 +17,12 @@ import msgspec
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
 
-__all__ = ["Action", "Grants", "Names", "Permit", "Scope", "known_scopes"]
+__all__ = ["GROUP", "Action", "Grants", "Names", "Permit", "Scope", "known_scopes"]
 
 _ROOM: Final = "room:"
 _USER: Final = "user:"
+#: Begins the topic by which permissions name a group.
+GROUP: Final = "group:"
 
 
 class Scope(enum.StrEnum):
@@ -44,6 +46,8 @@ class Scope(enum.StrEnum):
     FORGET = "presence:forget"
     #: Set, cancel and list triggers.
     TRIGGER = "presence:trigger"
+    #: Declare and list the members of groups.
+    GROUPS = "presence:groups"
     #: Ask why a user has a status. For operators: it reveals invisible users and blocks.
     EXPLAIN = "presence:explain"
 
@@ -59,7 +63,7 @@ def known_scopes(names: Iterable[str]) -> tuple[Scope, ...]:
 
 
 class Action(enum.StrEnum):
-    """What a client does in a room. A user's topic can only be watched."""
+    """What a client does in a room. A user or a group can only be watched."""
 
     JOIN = "join"
     #: Subscribe, query, or listen to broadcasts.
@@ -105,12 +109,13 @@ class Names(msgspec.Struct, frozen=True, gc=False):
 
 
 class Grants(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """The rooms and users that a token or a permit opens, named without a prefix."""
+    """The rooms, users and groups that a token or a permit opens, named without a prefix."""
 
     join: Names = Names()
     watch: Names = Names()
     say: Names = Names()
     users: Names = Names()
+    groups: Names = Names()
 
     def allows(self, action: Action, topic: str) -> bool:
         """Return whether an action is allowed on a topic without namespace.
@@ -121,6 +126,8 @@ class Grants(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """
         if topic.startswith(_USER):
             return action is Action.WATCH and topic[len(_USER) :] in self.users
+        if topic.startswith(GROUP):
+            return action is Action.WATCH and topic[len(GROUP) :] in self.groups
         room = topic.removeprefix(_ROOM)
         if action is Action.SAY:
             return room in self.say
@@ -129,7 +136,8 @@ class Grants(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def topics(self) -> list[str]:
         """Return the topics that are named literally, without namespace."""
         rooms = (*self.join.exact, *self.watch.exact, *self.say.exact)
-        return [*(_ROOM + room for room in rooms), *(_USER + user for user in self.users.exact)]
+        named = ((_ROOM, rooms), (_USER, self.users.exact), (GROUP, self.groups.exact))
+        return [prefix + name for prefix, names in named for name in names]
 
 
 class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -41,6 +41,11 @@ __all__ = [
     "GOSSIP_LISTED_MAX",
     "GOSSIP_ROWS_MAX",
     "GRACE_ATTEMPTS_MAX",
+    "GROUP_BODY_BYTES_MAX",
+    "GROUP_KEY_CHARACTERS_MAX",
+    "GROUP_LOAD_MS_MAX",
+    "GROUP_MEMBERS_MAX",
+    "GROUP_ROUND_MS",
     "GUEST_LEASE_MS_MIN",
     "HANDOVER_ROWS_MAX",
     "HELLO_WAIT_MS_MIN",
@@ -108,6 +113,8 @@ __all__ = [
     "TRIGGER_STUCK_MS",
     "UNSENT_BYTES_MAX",
     "WATCH_HISTORY_BYTES_MAX",
+    "WINDOWS_PER_GROUP_MAX",
+    "WINDOW_SIZE_MAX",
     "WORKERS_REPORTED_MAX",
     "WORK_PER_TICK",
     "ZONES_MAX",
@@ -174,8 +181,21 @@ BURST_DELAY_MS: Final = 100
 EVENT_ID_CHARACTERS_MAX: Final = 6_000
 #: Rooms that one session is in. Beyond: `too_many`.
 ROOMS_PER_SESSION_MAX: Final = 100
-#: Topics and users that one connection watches. Beyond: `too_many`.
+#: Rooms, users and groups that one connection watches. Beyond: `too_many`.
 SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
+#: Members of one group. Beyond: `too_many`.
+GROUP_MEMBERS_MAX: Final = 100_000
+#: Characters of the key by which a member is sorted. Beyond: `too_long`.
+GROUP_KEY_CHARACTERS_MAX: Final = 128
+#: Bytes of a request that declares or changes a group. Beyond: HTTP 413.
+GROUP_BODY_BYTES_MAX: Final = 32 * 1024 * 1024
+#: How long a request waits for its group to load, and for its turn. Beyond: `unavailable`.
+GROUP_LOAD_MS_MAX: Final = 10_000
+#: One connection's windows on one group, and the members in each. Beyond: the `sub` is refused.
+WINDOWS_PER_GROUP_MAX: Final = 4
+WINDOW_SIZE_MAX: Final = 200
+#: The time between two updates of a group's watchers.
+GROUP_ROUND_MS: Final = 1_000
 #: Memory of a gateway for the users that each user has watched today. Beyond: the oldest watcher's
 #: day ends early. Ephemeral users have as much again. The limits are in `config.AbuseLimits`.
 WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024

@@ -25,8 +25,10 @@ from presence_actors.core.limits import (
     ACTIVITY_CHANGES_MS,
     BROADCASTS_PER_SECOND_MAX,
     EVENT_ID_CHARACTERS_MAX,
+    GROUP_MEMBERS_MAX,
     HTTP_SESSIONS_PER_USER_MAX,
     ID_CHARACTERS_MAX,
+    QUERY_ENTRIES_MAX,
     QUERY_ROOMS_MAX,
     QUERY_SHARED_ENTRIES_MAX,
     QUERY_TOPICS_MAX,
@@ -42,6 +44,7 @@ from presence_actors.edge.auth.console_tokens import CONSOLE_SCOPES
 from presence_actors.edge.http import (
     commands,
     console,
+    groups,
     monitoring,
     online,
     queries,
@@ -328,6 +331,46 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         scope=Scope.READ,
         strict=False,
         handler=monitoring.stats,
+    ),
+    # Groups.
+    ApiRoute(
+        "GET /v1/groups/{group}",
+        "Get a group's counts by status, and a window of its members, the present ones first.",
+        {200: ("The group.", groups.Group)} | _USUAL | _errors(429),
+        scope=Scope.READ,
+        query=(
+            Parameter("start", schemas.integer(0, GROUP_MEMBERS_MAX), "The window's first place."),
+            Parameter("size", schemas.integer(0, QUERY_ENTRIES_MAX), "Its members; 0 by default."),
+        ),
+        permits=True,
+        work=20,
+        handler=groups.read,
+    ),
+    ApiRoute(
+        "GET /v1/groups/{group}/members",
+        "Get all members of a group with their keys, and without their statuses.",
+        {200: ("The members.", groups.GroupMembers)} | _USUAL,
+        scope=Scope.GROUPS,
+        work=200,
+        handler=groups.members,
+    ),
+    ApiRoute(
+        "PUT /v1/groups/{group}/members",
+        "Declare all members of a group. Only the difference is written.",
+        {200: ("The group is saved.", groups.GroupSize)} | _USUAL | _errors(413),
+        details=f"A group can have {GROUP_MEMBERS_MAX:,} members, which take several seconds. "
+        "Watchers may see a large change in parts.",
+        scope=Scope.GROUPS,
+        body=groups.MembersBody,
+        handler=groups.declare,
+    ),
+    ApiRoute(
+        "PATCH /v1/groups/{group}/members",
+        "Add and remove members of a group.",
+        {200: ("The group is saved.", groups.GroupSize)} | _USUAL | _errors(413),
+        scope=Scope.GROUPS,
+        body=groups.MembersChangeBody,
+        handler=groups.change,
     ),
     # Kicks and intents.
     ApiRoute(

@@ -51,11 +51,13 @@ class Literals(Rooms, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     """
 
     users: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
     keep: tuple[str, ...] = ()
     visible_in: tuple[str, ...] = ()
 
 
 _NO_LITERALS: Final = Literals()
+_NO_NAMES: Final = Names()
 _Reading = Callable[[Iterable[str]], Names]
 
 
@@ -68,6 +70,8 @@ class PermissionClaims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
     rooms: Rooms | UnsetType = UNSET
     users: tuple[str, ...] | UnsetType = UNSET
+    #: Not `groups`, which the tokens of identity providers have for another purpose.
+    presence_groups: tuple[str, ...] | UnsetType = UNSET
     #: No key of `rooms`, since that would restrict a token.
     presence_keep: tuple[str, ...] = ()
     presence_visible_in: tuple[str, ...] = ()
@@ -77,19 +81,29 @@ class PermissionClaims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     def _literals(self) -> Literals:
         return _NO_LITERALS if self.presence_literal is UNSET else self.presence_literal
 
+    @property
+    def has_permissions(self) -> bool:
+        """Whether any list says what is opened, even an empty one."""
+        more = self._literals
+        lists = (self.rooms, self.users, self.presence_groups)
+        return lists != (UNSET, UNSET, UNSET) or any(
+            (more.join, more.watch, more.say, more.users, more.groups)
+        )
+
     def grants(self, names: _Reading) -> Grants | None:
         """Return what the claims open, or None if they have no list for that."""
-        more = self._literals
-        has_more = more.join or more.watch or more.say or more.users
-        if self.rooms is UNSET and self.users is UNSET and not has_more:
+        if not self.has_permissions:
             return None
+        more = self._literals
         rooms = Rooms() if self.rooms is UNSET else self.rooms
         users = () if self.users is UNSET else self.users
+        groups = () if self.presence_groups is UNSET else self.presence_groups
         return Grants(
             join=_rooms(names, rooms.join, more.join, "rooms.join"),
             watch=_rooms(names, rooms.watch, more.watch, "rooms.watch"),
             say=_rooms(names, rooms.say, more.say, "rooms.say"),
-            users=names(_named_users(users)).including(_named_users(more.users)),
+            users=names(_ids(users, "users")).including(_ids(more.users, "users")),
+            groups=_groups(names, groups, more.groups) if groups or more.groups else _NO_NAMES,
         )
 
     def keeps(self, names: _Reading) -> Names | None:
@@ -108,8 +122,12 @@ def _rooms(names: _Reading, written: Sequence[str], literal: Sequence[str], clai
     return found.including(_named_rooms(literal, claim)) if literal else found
 
 
-def _named_users(written: Iterable[str]) -> list[str]:
-    return [identifier(user, what=f"users[{index}]") for index, user in enumerate(written)]
+def _groups(names: _Reading, written: Sequence[str], literal: Sequence[str]) -> Names:
+    return names(_ids(written, "presence_groups")).including(_ids(literal, "presence_groups"))
+
+
+def _ids(written: Iterable[str], claim: str) -> list[str]:
+    return [identifier(name, what=f"{claim}[{index}]") for index, name in enumerate(written)]
 
 
 def _named_rooms(written: Iterable[str], claim: str) -> list[str]:

@@ -77,6 +77,7 @@ def mint(  # noqa: PLR0913  # one for each claim
     watch: NameList = UNSET,
     say: NameList = UNSET,
     users: NameList = UNSET,
+    groups: NameList = UNSET,
     token_id: str | None = None,
     ephemeral: bool = False,
     profile: Mapping[str, object] | None = None,
@@ -91,7 +92,15 @@ def mint(  # noqa: PLR0913  # one for each claim
         ConfigError: The key is unusable.
         UsageError: A name is invalid, or the token would never be valid.
     """
-    lists = _lists(join=join, watch=watch, say=say, users=users, keep=keep, visible_in=visible_in)
+    lists = _lists(
+        join=join,
+        watch=watch,
+        say=say,
+        users=users,
+        groups=groups,
+        keep=keep,
+        visible_in=visible_in,
+    )
     for what in _WHILE_HIDDEN:
         for name in lists.get(what, ()):
             require_plain(name, what)
@@ -140,13 +149,22 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
     watch: NameList = UNSET,
     say: NameList = UNSET,
     users: NameList = UNSET,
+    groups: NameList = UNSET,
     token_id: str | None = None,
     profile: Mapping[str, object] | None = None,
     keep: NameList = UNSET,
     visible_in: NameList = UNSET,
 ) -> str:
     """Return a permit for the sessions of a user, as `Backend.permit` does. Raises like `mint`."""
-    lists = _lists(join=join, watch=watch, say=say, users=users, keep=keep, visible_in=visible_in)
+    lists = _lists(
+        join=join,
+        watch=watch,
+        say=say,
+        users=users,
+        groups=groups,
+        keep=keep,
+        visible_in=visible_in,
+    )
     named = _named(lists, has_patterns=False)
     with _as_usage_error():
         user, permissions = user_id(user, what="user"), named.grants(Names.literal)
@@ -157,7 +175,7 @@ def mint_permit(  # noqa: PLR0913  # one for each claim
                 error = f"the permit {verb} {room!r}, but does not open it"
                 raise UsageError(error, remedy="name that room in join too")
     if permissions is None:
-        raise UsageError("the permit opens nothing", remedy="name a room or a user")
+        raise UsageError("the permit opens nothing", remedy="name a room, a user or a group")
     if profile and "join" not in lists:
         raise UsageError("a permit's profile shows only in its rooms", remedy="name a room to join")
     claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, named, profile)
@@ -194,6 +212,7 @@ def _named(lists: Mapping[str, list[Name]], *, has_patterns: bool) -> Permission
     return PermissionClaims(
         rooms=Rooms(**rooms) if rooms else UNSET,
         users=tuple(written["users"]) if "users" in lists else UNSET,
+        presence_groups=tuple(written["groups"]) if "groups" in lists else UNSET,
         presence_keep=tuple(written["keep"]),
         presence_visible_in=tuple(written["visible_in"]),
         presence_literal=Literals(**more) if more else UNSET,
@@ -234,7 +253,7 @@ def _new_claims(
         raise UsageError(f"namespace {namespace!r}: give {NAMESPACE_RULE}")
     if ttl_ms < 1_000:  # noqa: PLR2004  # claims are in whole seconds
         raise UsageError(f"ttl {ttl_ms} ms: give at least 1s")
-    if (named.rooms is not UNSET or named.users is not UNSET) and ttl_ms > PERMISSION_MS_MAX:
+    if named.has_permissions and ttl_ms > PERMISSION_MS_MAX:
         raise UsageError(f"ttl {ttl_ms} ms: {LIFETIME_RULE}")
     now = int(time.time())
     claims: dict[str, object] = {

@@ -22,6 +22,7 @@ from presence_actors.core.shared.rules import (
     ACTIVITY,
     HIDDEN_FROM,
     HIDES,
+    MEMBER,
     REVOKED,
     TRIGGER,
     holder_of,
@@ -354,6 +355,7 @@ def _kind_of_rule(kind: object) -> str:
         ACTIVITY: "activity",
         HIDES: "block",
         HIDDEN_FROM: "block",
+        MEMBER: "member",
         REVOKED: "revocation",
         TRIGGER: "trigger",
     }

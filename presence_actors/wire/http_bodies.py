@@ -194,17 +194,14 @@ def without_mark(body: bytes) -> bytes:
     return body.removeprefix(codecs.BOM_UTF8)
 
 
-def decode_body(data: bytes, kind: type[Body]) -> Body:
+def decode_body(data: bytes, kind: type[Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX) -> Body:
     """Decode a body of the given type.
 
     Raises:
         FrameRefused: The body is invalid or too big.
     """
-    if len(data) > CLIENT_FRAME_BYTES_MAX:
-        raise FrameRefused(
-            ErrorCode.TOO_BIG,
-            f"the body exceeds the limit of {CLIENT_FRAME_BYTES_MAX} bytes",
-        )
+    if len(data) > bytes_max:
+        raise FrameRefused(ErrorCode.TOO_BIG, f"the body exceeds the limit of {bytes_max} bytes")
     data = without_mark(data)
     if not data.strip():
         raise FrameRefused(ErrorCode.BAD_FRAME, "the body is empty; it must be JSON")

@@ -251,7 +251,9 @@ def _are_plain(ids: list[str]) -> bool:
 
 
 def _is_clean(text: str) -> bool:
-    return not any(unicodedata.category(character) in _FORBIDDEN for character in text)
+    return text.isprintable() or not any(
+        unicodedata.category(character) in _FORBIDDEN for character in text
+    )
 
 
 # --- numbers --------------------------------------------------------------------------------------

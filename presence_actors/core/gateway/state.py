@@ -12,6 +12,7 @@ from presence_actors.core.gateway.access.refusal_log import RefusalLog
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.sessions.registry import SessionRegistry
 from presence_actors.core.gateway.sessions.session import SessionTable
+from presence_actors.core.gateway.topics.groups import Groups
 from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream.shard import PendingAcks
 from presence_actors.core.gateway.upstream.upstreams import Upstreams
@@ -53,6 +54,7 @@ class GatewayState(Context):
         )
         self.pending_acks = PendingAcks()
         self.subscriptions = Subscriptions(self, self.upstreams)
+        self.groups = Groups(self, self.upstreams, self.subscriptions)
         self.revocations = Revocations(self, self.upstreams, self.subscriptions.markers)
         self.refusal_log = RefusalLog(self, self.subscriptions.markers)
         self.quotas = UserQuotas(self, limits)

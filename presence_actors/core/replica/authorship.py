@@ -46,7 +46,9 @@ from presence_actors.core.messages import (
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.records.erasure import is_receipt, vector_in
 from presence_actors.core.shared.end_requests import end_requests_in
+from presence_actors.core.shared.groups import key_in
 from presence_actors.core.shared.rules import (
+    MEMBER,
     activities_in,
     ends_at,
     is_activity,
@@ -299,6 +301,8 @@ def is_readable(which: int, row: Row) -> bool:
             nameless_in(row)
         elif is_progress(row):
             absence_in(row)
+        elif row.key[2].startswith(MEMBER):
+            key_in(row)
         elif is_rule(row):
             ends_at(row)
         else:

@@ -19,6 +19,8 @@ kind                   in the topic of    meaning
 ``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
 ``nameless/HASH``      `ALL`              What is left of the trigger of a forgotten user
 ``progress/ROOM``      a user, or `ALL`   Since when and how the user of triggers is gone
+``member/ALICE``       a group            ALICE is or was a member (`core.shared.groups`)
+``declared``           a group            All members were declared at once
 =====================  =================  ==================================================
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds
@@ -88,6 +90,7 @@ __all__ = [
     "HIDDEN_FROM",
     "HIDES",
     "LAST_SEEN_PRIVATE",
+    "MEMBER",
     "NAMELESS",
     "PROGRESS",
     "REVOKED",
@@ -142,7 +145,8 @@ ACTIVITY: Final = "activity/"
 TRIGGER: Final = "trigger/"
 NAMELESS: Final = "nameless/"
 PROGRESS: Final = "progress/"
-#: Stands for all users of a namespace. No user id has a control character.
+MEMBER: Final = "member/"
+#: Stands for all users of a namespace, or before a name for a group. No id has a control character.
 ALL: Final = UserId("\x1f")
 
 _OTHER_KINDS: Final = frozenset([INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY])
@@ -204,7 +208,7 @@ def _other_user_in(kind: str) -> str | None:
     if kind.startswith(REVOKED_WATCH):
         # A pattern names nobody. Otherwise forgetting a user called `*` would erase it.
         return None if kind.endswith("*") else kind.removeprefix(REVOKED_WATCH)
-    return kind.partition("/")[2] if kind.startswith((HIDES, HIDDEN_FROM)) else None
+    return kind.partition("/")[2] if kind.startswith((HIDES, HIDDEN_FROM, MEMBER)) else None
 
 
 def holder_of(kind: str) -> str:
@@ -524,7 +528,7 @@ class Markers:
     def latest_of(self, key: Key) -> WallMs | None:
         """Return when any user that a record names was last forgotten, if ever."""
         topic, user, kind = key
-        at = None if user == ALL else self.forgotten_at(topic, user)
+        at = None if user.startswith(ALL) else self.forgotten_at(topic, user)
         if (named := _other_user_in(kind)) is not None:
             other = self.forgotten_at(topic, named)
             return at if other is None else max(other, at or other)

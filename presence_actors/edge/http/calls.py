@@ -259,16 +259,16 @@ class Call:
         """Return the user that the path names."""
         return user_id(self.request.match_info["user"], what="user")
 
-    async def body(self, kind: type[_Body]) -> _Body:
+    async def body(self, kind: type[_Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX) -> _Body:
         """Decode the body. Stop reading as soon as it exceeds the size limit."""
         data = bytearray()
         async with body_in_time():
-            while len(data) <= CLIENT_FRAME_BYTES_MAX:
+            while len(data) <= bytes_max:
                 chunk = await self.request.content.readany()
                 if not chunk:
                     break
                 data += chunk
-        return decode_body(bytes(data), kind)
+        return decode_body(bytes(data), kind, bytes_max)
 
     def require(self, scope: Scope) -> None:
         """Refuse a token without this scope."""
@@ -315,7 +315,9 @@ class Call:
             )
         return permit
 
-    async def run(self, command: Command, permits: tuple[Permit, ...] = ()) -> CommandResult:
+    async def run(
+        self, command: Command, permits: tuple[Permit, ...] = (), *, wait_ms: int = 0
+    ) -> CommandResult:
         """Run a command for the caller, and return once a replica has it.
 
         Raises:
@@ -331,6 +333,7 @@ class Call:
             permits=permits,
             deadline=deadline,
             made=self.made,
+            wait_ms=wait_ms,
         )
         raise_refusal(result.refusal)
         return result

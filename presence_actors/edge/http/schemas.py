@@ -16,6 +16,7 @@ from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, Trig
 from presence_actors.core.triggers import ExplainedTrigger, ListedTrigger
 from presence_actors.core.views import ProcessSummary
 from presence_actors.edge.http.console import LatestRefusals, LatestWebhooks
+from presence_actors.edge.http.groups import Group, MembersBody, MembersChangeBody
 from presence_actors.edge.http.responses import Failure
 from presence_actors.edge.http.triggers import TriggerCancelled
 from presence_actors.wire import http_bodies
@@ -76,6 +77,7 @@ IN_PATH: Final[dict[str, Schema]] = {
     "watcher": ID,
     "session": ID,
     "trigger": ID,
+    "group": ID,
     "topic": ROOM,
     "ref": REF,
     "event": {**STRING, "minLength": 1, "maxLength": limits.BROADCAST_EVENT_BYTES_MAX},
@@ -105,6 +107,14 @@ _PRESENCE: Final[dict[str, Schema]] = {
 _END: Final[dict[str, Schema]] = {"until": {"anyOf": [MOMENT, {"type": "null"}]}, "for": _SPAN}
 _TEXTS: Final = {"text": TEXT, "emoji": text(limits.EMOJI_CHARACTERS_MAX)}
 _WATCHERS: Final = array(ID, limits.BLOCKS_PER_COMMAND_MAX, count_min=0)
+_USERS: Final = array(ID, limits.GROUP_MEMBERS_MAX, count_min=0)
+_KEYS: Final[Schema] = {
+    "type": "object",
+    "propertyNames": ID,
+    "additionalProperties": {"anyOf": [text(limits.GROUP_KEY_CHARACTERS_MAX), {"type": "null"}]},
+    "maxProperties": limits.GROUP_MEMBERS_MAX,
+}
+_MEMBERS: Final[Schema] = {"anyOf": [_USERS, _KEYS]}
 _CLAIMED_TIME: Final[Schema] = {"minimum": SECONDS_MIN, "maximum": SECONDS_MAX}
 _SILENCE: Final = _meanings(
     silent="The servers and zones that are out of contact.",
@@ -187,6 +197,9 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
             f"from 3500ms to {limits.TRIGGER_AFTER_MS_MAX // 86_400_000}d.",
         },
     },
+    Group: _meanings(certain="Whether the list of members and all their statuses are confirmed."),
+    MembersBody: {"members": _MEMBERS},
+    MembersChangeBody: {"add": _MEMBERS, "remove": _USERS},
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
     http_bodies.RevocationBody: {
         "user": ID,

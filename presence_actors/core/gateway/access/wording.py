@@ -12,7 +12,7 @@ from itertools import takewhile
 from operator import eq
 from typing import Final
 
-from presence_actors.core.grants import Action, Grants, Names
+from presence_actors.core.grants import GROUP, Action, Grants, Names
 from presence_actors.core.ids import room_name
 
 __all__ = ["ended_permission", "missing_permission"]
@@ -39,9 +39,9 @@ def missing_permission(
     >>> missing_permission("ann", Action.JOIN, "room:table:ann", Grants(), [permit])
     'ann may not join table:ann; the permit opens table-ann'
     """
-    is_user = topic.startswith(_USER)
+    is_room = not topic.startswith((_USER, GROUP))
     # Clients join by watching first, and a room that cannot be watched cannot be joined either.
-    verb = "join or watch" if action is Action.WATCH and not is_user else _VERBS[action]
+    verb = "join or watch" if action is Action.WATCH and is_room else _VERBS[action]
     name = topic.partition(":")[2]
     sources = {"the token opens": [token], "the permit opens": permits}
     if len(permits) > 1:
@@ -51,7 +51,7 @@ def missing_permission(
         for source, grants in sources.items()
         if (listed := _listed([n for one in grants for n in _sets(one, action, topic)], name))
     ]
-    kind = "users" if is_user else f"rooms{_PURPOSES[action]}"
+    kind = f"rooms{_PURPOSES[action]}" if is_room else f"{topic.partition(':')[0]}s"
     source = (
         "the token and its permits open" if permits else "no permit was shown, and the token opens"
     )
@@ -70,6 +70,8 @@ def _denial(user: str, verb: str, topic: str) -> str:
 def _sets(grants: Grants, action: Action, topic: str) -> list[Names]:
     if topic.startswith(_USER):
         return [grants.users]
+    if topic.startswith(GROUP):
+        return [grants.groups]
     if action is Action.SAY:
         return [grants.say]
     return [grants.join, grants.watch] if action is Action.WATCH else [grants.join]

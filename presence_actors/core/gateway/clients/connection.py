@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import filterfalse
 from typing import Final, NamedTuple, cast
 
@@ -24,6 +24,7 @@ from presence_actors.core.limits import (
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
+    GROUP,
     Amend,
     ErrorCode,
     Identity,
@@ -34,6 +35,7 @@ from presence_actors.core.vocabulary import (
     Set,
     Sub,
     Unsub,
+    Window,
 )
 
 __all__ = ["Connection", "Heartbeats", "Subscription"]
@@ -78,6 +80,7 @@ class Connection:
         "credentials",
         "dormant_since",
         "friends",
+        "groups",
         "held",
         "hello_at",
         "home",
@@ -123,6 +126,8 @@ class Connection:
         #: The subscribed rooms and users.
         self.rooms: dict[Topic, Subscription] = {}
         self.friends = FriendList()
+        #: The watched groups with their windows, by the topic that permissions name.
+        self.groups: dict[Topic, Sequence[Window]] = {}
         #: While the connection is held: each subscription's cursor, and whether it is new.
         self.held: dict[Topic, tuple[VersionVector | None, bool]] | None = None
         #: The rooms in which the client listens to broadcasts.
@@ -139,12 +144,14 @@ class Connection:
 
     @property
     def subscriptions(self) -> int:
-        """The number of subscribed rooms and users."""
-        return len(self.rooms) + len(self.friends.views) + len(self.friends.queued)
+        """The number of subscribed rooms, users and groups."""
+        users = len(self.friends.views) + len(self.friends.queued)
+        return len(self.rooms) + users + len(self.groups)
 
     def topics(self) -> list[Topic]:
-        """Return the subscribed rooms and users."""
-        return [*self.rooms, *(one.topic for one in self.friends.views), *self.friends.queued]
+        """Return the subscribed rooms, users and groups."""
+        users = (one.topic for one in self.friends.views)
+        return [*self.rooms, *users, *self.friends.queued, *self.groups]
 
     def allow_request(self, now: Instant, *, count: int = 1) -> bool:
         """Count a request, and return whether it is within the rate limit."""
@@ -197,6 +204,10 @@ class Connection:
     def topic_of(self, name: str) -> Topic:
         """Return a topic in the client's namespace."""
         return Topic(f"{self.identity.namespace}/{name}")
+
+    def groups_in(self, message: Sub | Unsub) -> list[Topic]:
+        """Return the topics of the groups in a `sub` or `unsub`."""
+        return [self.topic_of(GROUP + name) for name in message.groups]
 
     def named(self, message: Sub | Unsub) -> tuple[list[Topic], list[Topic]]:
         """Return the topics of the rooms and of the users in a `sub` or `unsub`."""

@@ -16,6 +16,7 @@ from presence_actors.core.gateway.clients.broadcasts import Broadcaster
 from presence_actors.core.gateway.clients.connection import Connection, Heartbeats
 from presence_actors.core.gateway.clients.doubts import Doubts
 from presence_actors.core.gateway.clients.friend_lists import FriendLists
+from presence_actors.core.gateway.clients.group_watchers import GroupWatchers
 from presence_actors.core.gateway.clients.homes import Homes
 from presence_actors.core.gateway.clients.reminders import Reminders
 from presence_actors.core.gateway.clients.slow_readers import SlowReaderPolicy
@@ -54,7 +55,8 @@ class Connections:
         self.by_id: dict[ConnectionId, Connection] = {}
         self.heartbeats = Heartbeats(gateway, self.timer, self.by_id)
         self.reminders = Reminders(gateway, self.timer, self.by_id, self.in_use)
-        self.watchers = Watchers(gateway)
+        self.groups = GroupWatchers(gateway)
+        self.watchers = Watchers(gateway, self.groups)
         self.homes = Homes(gateway)
         self.slow_readers = SlowReaderPolicy()
         self.lists = FriendLists(gateway)
@@ -136,6 +138,7 @@ class Connections:
             self.homes.remove(connection.home)
         self.subscriptions -= connection.subscriptions
         self.lists.forget(connection)
+        self.groups.stop(connection, connection.groups)
         for topic in connection.rooms:
             gateway.subscriptions.unsubscribe(topic, connection_id)
         self.broadcaster.forget(connection)

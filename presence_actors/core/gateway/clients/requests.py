@@ -22,7 +22,7 @@ from presence_actors.core.gateway.sessions.guest_slots import left_in
 from presence_actors.core.gateway.sessions.intents import intent_error
 from presence_actors.core.gateway.sessions.session import Session
 from presence_actors.core.gateway.state import GatewayState
-from presence_actors.core.grants import Action
+from presence_actors.core.grants import GROUP, Action
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -155,7 +155,8 @@ class ClientRequests:
         """Count a request. Return the error if the connection or its user sends too many."""
         quotas = self._gateway.quotas
         if connection.allow_request(self._gateway.now.instant):
-            names = len(message.topics) + len(message.users) if isinstance(message, Sub) else 0
+            lists = (message.topics, message.users, message.groups) if type(message) is Sub else ()
+            names = sum(map(len, lists))
             return quotas.request(connection.account, max(1, names // NAMES_PER_REQUEST))
         quotas.note_refusal("connection_requests", connection.identity)
         error = f"a client may send {REQUESTS_PER_SECOND_MAX} requests a second; slow down"
@@ -169,7 +170,8 @@ class ClientRequests:
                 action, topics = Action.JOIN, [topic]
             case Sub():
                 users = (f"user:{user}" for user in message.users)
-                action, topics = Action.WATCH, chain(message.topics, users)
+                groups = (GROUP + group for group in message.groups)
+                action, topics = Action.WATCH, chain(message.topics, users, groups)
             case Listen():
                 action, topics = Action.WATCH, [message.topic]
             case Speak() | Broadcast():

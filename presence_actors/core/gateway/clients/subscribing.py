@@ -5,7 +5,7 @@ The subscriptions of a held connection (`watchers`) are paused until it is relea
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 
 import msgspec
@@ -42,7 +42,7 @@ class SubscriptionRequests:
         self._connections = connections
         self._slow_readers = connections.slow_readers
         self._watchers = connections.watchers
-        self._lists = connections.lists
+        self._lists, self._groups = connections.lists, connections.groups
         self.timer = self._slow_readers.timer
         self._held_rooms = HeldRooms(gateway, self.timer)
         #: When each held connection is sent `starting` for the topics that have not had it.
@@ -52,7 +52,8 @@ class SubscriptionRequests:
         """Subscribe a connection to topics, from its cursor if it has one."""
         gateway = self._gateway
         rooms, users = connection.named(message)
-        if err := self._limit_refusal(connection, [*rooms, *users], message.users):
+        groups = connection.groups_in(message)
+        if err := self._limit_refusal(connection, [*rooms, *users, *groups], message.users):
             gateway.send(connection.id, msgspec.structs.replace(err, id=message.id))
             if connection.lease_ms is None:
                 # An event stream cannot ask again.
@@ -76,8 +77,18 @@ class SubscriptionRequests:
             cursor = cursors.get(gateway.upstreams.of(topic).shard)
             self._subscribe(connection, topic, cursor, is_new=is_new)
         self._lists.queue(connection, users)
+        if groups:
+            self._groups.stop(connection, groups)
+            connection.groups.update(dict.fromkeys(groups, message.windows))
+            self._start_groups(connection, groups)
         self._connections.subscriptions += connection.subscriptions - before
         self._start_list(connection)
+
+    def _start_groups(self, connection: Connection, groups: Iterable[Topic]) -> None:
+        if not (
+            self._slow_readers.is_paused(connection.id) or self._watchers.is_held(connection.id)
+        ):
+            self._groups.start(connection, groups)
 
     def _start_list(self, connection: Connection) -> None:
         if not connection.friends.queued or self._slow_readers.is_paused(connection.id):
@@ -104,14 +115,16 @@ class SubscriptionRequests:
 
     def on_unsub(self, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
-        self.drop(connection, [*chain(*connection.named(message))])
+        self.drop(connection, [*chain(*connection.named(message), connection.groups_in(message))])
         self._gateway.accept(connection.id, message.id)
 
     def drop(self, connection: Connection, topics: list[Topic]) -> None:
         """End these subscriptions."""
         before = connection.subscriptions
         self._lists.remove(connection, topics)
+        self._groups.stop(connection, topics)
         for topic in topics:
+            connection.groups.pop(topic, None)
             connection.rooms.pop(topic, None)
             if connection.held:
                 connection.held.pop(topic, None)
@@ -130,6 +143,7 @@ class SubscriptionRequests:
             if not self._slow_readers.is_paused(connection_id):
                 self._subscribe(connection, topic, cursor, is_new=is_new)
         self._start_list(connection)
+        self._start_groups(connection, connection.groups)
 
     def resubscribe(self, connection_id: ConnectionId) -> None:
         """Send a client all its topics again, from the start."""
@@ -139,6 +153,8 @@ class SubscriptionRequests:
                 self._subscribe(connection, topic, None)
             self._lists.pause(connection)
             self._start_list(connection)
+            self._groups.stop(connection, connection.groups)
+            self._start_groups(connection, connection.groups)
 
     def on_lagging(self, connection_id: ConnectionId) -> None:
         """Pause the subscriptions of a client that has fallen behind, or close it."""
@@ -153,6 +169,7 @@ class SubscriptionRequests:
         for topic in connection.rooms:
             self._gateway.subscriptions.pause(topic, connection_id)
         self._lists.pause(connection)
+        self._groups.stop(connection, connection.groups)
 
     def on_caught_up(self, connection_id: ConnectionId) -> None:
         """Resume the subscriptions of a client that has read its backlog."""
@@ -166,6 +183,7 @@ class SubscriptionRequests:
             self._take_step(connection_id, *found)
         else:
             self._start_list(connection)
+            self._start_groups(connection, connection.groups)
 
     def run_due(self) -> None:
         """Close, restore or refresh the slow readers that are due."""

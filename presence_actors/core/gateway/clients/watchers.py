@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 
 from presence_actors.core.gateway.clients.connection import Connection
+from presence_actors.core.gateway.clients.group_watchers import GroupWatchers
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import NO_BLOCKS, Blocks, UserView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, user_topic
@@ -25,8 +26,8 @@ _Connections = dict[ConnectionId, Connection]
 class Watchers:
     """The connections of each user, with the user's own topic pinned."""
 
-    def __init__(self, gateway: GatewayState) -> None:
-        self._gateway = gateway
+    def __init__(self, gateway: GatewayState, groups: GroupWatchers) -> None:
+        self._gateway, self._groups = gateway, groups
         self._by_user: dict[Topic, _Connections] = {}
         #: All and only the held connections, by the shard of their user's topic.
         self._held: dict[ShardId, _Connections] = {}
@@ -102,6 +103,7 @@ class Watchers:
     def _set_blocks(self, connection: Connection, blocks: Blocks) -> None:
         users = connection.friends.views
         self._gateway.subscriptions.set_blocks(connection.id, blocks, users, connection.rooms)
+        self._groups.note_blocks(connection)
 
     def take_released(self) -> Iterator[Connection]:
         """Yield the connections that stop being held, among the next few of each shard."""

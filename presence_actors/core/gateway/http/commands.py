@@ -15,6 +15,7 @@ topics, and is refused without them.
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
 * `WhenGone` sets or cancels a trigger (`triggers`).
+* A `GroupCommand` changes or reads a group (`groups`).
 * `Explain` (`explanations`) and the commands of `walks` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
@@ -41,9 +42,12 @@ from presence_actors.core.commands import (
     Choose,
     Explain,
     Forget,
+    GroupCommand,
     IntentCommand,
     Kick,
+    ListMembers,
     Publish,
+    ReadGroup,
     ReadIntent,
     ReadPrivacy,
     Revoke,
@@ -59,6 +63,7 @@ from presence_actors.core.gateway.access.quotas import account_of
 from presence_actors.core.gateway.clients.lifecycle import LAPSED, Connections
 from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
+from presence_actors.core.gateway.http.groups import GroupCommands
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
 from presence_actors.core.gateway.http.triggers import TriggerCommands
 from presence_actors.core.gateway.http.walks import answer_walk
@@ -66,7 +71,7 @@ from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.upstream.shard import ShardQueue
-from presence_actors.core.grants import Action, Scope
+from presence_actors.core.grants import GROUP, Action, Scope
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -87,7 +92,7 @@ from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]
 
-_READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy
+_READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy | ReadGroup | ListMembers
 _UNSAVED = _READS | Kick | Publish | Withdraw
 _ABANDONED: Final = "the command has waited so long that its caller may have given up"
 _TAKEN_OVER: Final = (
@@ -128,6 +133,7 @@ class Commands:
         self.forgetting = ForgetCommands(gateway, self._take_report)
         self.explanations = Explanations(gateway, connections)
         self.triggers = TriggerCommands(gateway)
+        self.groups = GroupCommands(gateway, connections.watchers)
         self._rules = RuleCommands(gateway)
         self._waiting: dict[RequestId, _Waiting] = {}
         self.timer = Timer(waiters=self._waiting)
@@ -151,7 +157,10 @@ class Commands:
 
     def _queue(self, event: ActRequested) -> None:
         """Queue a command and request its topics, or refuse it if too many are pending."""
-        if len(self._waiting) + len(self._written) >= COMMANDS_PENDING_MAX:
+        if (
+            len(self._waiting) + len(self._written) + len(self.groups.pending)
+            >= COMMANDS_PENDING_MAX
+        ):
             self._refuse(
                 event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} commands are already pending"
             )
@@ -181,7 +190,9 @@ class Commands:
 
     def end_wait(self, request: RequestId, refusal: Err | None = None) -> None:
         """Record one answer that a command waits for, and answer the command after the last."""
-        written = self._written[request]
+        if (written := self._written.get(request)) is None:
+            self.groups.note_saved(request, refusal)
+            return
         written.missing -= 1
         if refusal is not None:
             written.result = CommandResult(request, refusal=refusal)
@@ -264,8 +275,8 @@ class Commands:
         command, is_repeat = event.act, event.made is not None
         if isinstance(command, AccessCommand):
             return self._rules.required_topics(event.namespace, command, is_repeat=is_repeat)
-        if isinstance(command, WhenGone):
-            return []  # Its replica decides, so that no large room is loaded.
+        if isinstance(command, WhenGone | GroupCommand):
+            return []  # A trigger's replica decides, and a group may take longer to load.
         if isinstance(command, WalkCommand) or (isinstance(command, Choose) and not is_repeat):
             return []  # A new intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
@@ -286,6 +297,8 @@ class Commands:
         command, action, topics = event.act, Action.JOIN, list[str]()
         if isinstance(command, CheckAccess):
             action, topics = command.action, command.topics
+        elif isinstance(command, ReadGroup):
+            action, topics = Action.WATCH, [GROUP + command.group]
         elif isinstance(command, Publish) and Scope.PUBLISH not in event.identity.scopes:
             topics = list(command.rooms)
         credentials = Credentials(event.identity, self._gateway.now.wall, event.permits)
@@ -309,6 +322,9 @@ class Commands:
             return
         if isinstance(event.act, WalkCommand):
             self._results.append(answer_walk(self._gateway, event, event.act))
+            return
+        if isinstance(event.act, GroupCommand):
+            self.groups.execute(event, event.act)
             return
         if isinstance(event.act, WhenGone):
             self.triggers.execute(event, event.act)

@@ -18,6 +18,7 @@ from presence_actors.lab.sim.cluster.machines import Fate
 from presence_actors.lab.sim.cluster.tcp import REDIAL_MS_MAX
 from presence_actors.lab.sim.plan import RunPlan, is_gateway, node_seats
 from presence_actors.lab.sim.promise.grants import Grants
+from presence_actors.lab.sim.promise.groups import MemberList
 from presence_actors.lab.sim.promise.judge import (
     FRESH_MS,
     NEVER,
@@ -94,7 +95,7 @@ class Promise(Scenario):
         gateways = [*filter(is_gateway, plan.hosts)]
         self._watchers: list[Watcher] = [
             kind(*watcher, gateway)
-            for kind in (Native, Stream, Stock)
+            for kind in (Native, Stream, Stock, MemberList)
             for gateway in random.sample(gateways, min(len(gateways), _WATCHED_GATEWAYS))
         ]
         self._watchers.append(Poller(*watcher, gateways[0]))
