@@ -24,12 +24,15 @@ from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,
     Goaway,
+    GroupCounts,
     Hello,
     Intent,
     KeyRange,
     Lag,
     Leave,
     Listen,
+    Member,
+    Members,
     MessageFrame,
     Ok,
     OwnIntent,
@@ -51,6 +54,7 @@ from presence_actors.core.vocabulary import (
     UserStatus,
     ViewFrame,
     Welcome,
+    Window,
 )
 
 ALICE: Final = Entry(
@@ -85,6 +89,7 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "sub": Sub(id=1, topics=["room:lobby", "room:design"], users=["bob", "carol"]),
     "sub-counts": Sub(id=11, topics=["room:lobby"], counts=True),
     "sub-keys": Sub(id=12, topics=["room:hall"], keys=KeyRange(start="b", end="d")),
+    "sub-group": Sub(id=30, groups=["staff"], windows=[Window(0, 2)]),
     "sub-cursor": Sub(id=2, topics=["room:lobby"], cursor="MS5hLmI"),
     "unsub": Unsub(id=3, topics=["room:design"], users=["carol"]),
     "set": Set(id=4, topic="room:lobby", meta={"mood": "curious"}),
@@ -167,6 +172,16 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     ),
     "snap": Snap(topic="room:lobby", state=[ALICE, BOB], cursor="MS5hLmI"),
     "snap-part": Snap(topic="room:lobby", state=[ALICE], part=0, last=False),
+    "group": GroupCounts(group="staff", online=1, offline=2, certain=True),
+    "members": Members(
+        group="staff",
+        size=2,
+        members=[
+            Member(UserId("carol"), UserStatus.ONLINE, "Carol", "lunch"),
+            Member(UserId("bob"), UserStatus.OFFLINE, "Bob"),
+        ],
+        certain=True,
+    ),
     "count": Count(topic="room:lobby", users=2, devices=3),
     "lag": Lag(step="counts", behind_ms=1_700),
     "diff-confirmed": Diff(topic="room:lobby", confirmed=["c2a50e37d90b1f64"]),

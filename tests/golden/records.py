@@ -4,7 +4,7 @@ from msgspec.msgpack import encode
 
 from crdt import LWWMap, Row, VersionVector
 from presence_actors.core.replica.records.erasure import receipt
-from presence_actors.core.shared import rules, triggers
+from presence_actors.core.shared import groups, rules, triggers
 from presence_actors.core.shared import rules as markers
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
 from presence_actors.core.triggers import Outcome
@@ -190,6 +190,22 @@ CHANGES_WITH_PROGRESS = [
             )
         ],
         VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+#: The same version with a group: two members, a removed one, and the time of the declaration.
+_GROUP = groups.group_topic("acme", "staff/eu")
+_MEMBERS = [
+    groups.member_row(_GROUP, "007", "", AT),
+    groups.member_row(_GROUP, "zoë/2", "Zoë Lee", AT),
+    groups.member_row(_GROUP, "eve", None, AT + 1),
+    groups.declared_row(_GROUP, AT),
+]
+CHANGES_WITH_GROUP = [
+    ShardChanges(
+        KEY,
+        [row._replace(stamp=(AT << 16) + n, origin=W0) for n, row in enumerate(_MEMBERS)],
+        VersionVector({W0: (AT << 16) + 3}),
         Sessions([], {}),
     )
 ]

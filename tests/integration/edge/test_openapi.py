@@ -54,6 +54,11 @@ SAID = {"messages": [{"topic": "lobby", "event": "wave", "payload": {}}]}
 FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/topics/{topic}"): ("/v1/topics/lobby", None),
     ("get", "/v1/topics"): ("/v1/topics?names=lobby,design", None),
+    ("get", "/v1/groups/{group}"): ("/v1/groups/staff?size=5", None),
+    ("options", "/v1/groups/{group}"): ("/v1/groups/staff", None),
+    ("get", "/v1/groups/{group}/members"): ("/v1/groups/staff/members", None),
+    ("put", "/v1/groups/{group}/members"): ("/v1/groups/staff/members", {"members": ["bob"]}),
+    ("patch", "/v1/groups/{group}/members"): ("/v1/groups/staff/members", {"add": {"ann": "Ann"}}),
     ("get", "/v1/rooms"): ("/v1/rooms", None),
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
     ("get", "/v1/events"): ("/v1/events?topics=lobby", None),

@@ -12,6 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
+from presence_actors.core.gateway.topics.views import GroupView
+from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.rules import (
     activities_in,
     changed_at,
@@ -46,6 +48,7 @@ from tests.golden.records import (
     CHANGES_IN_ZONES,
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
+    CHANGES_WITH_GROUP,
     CHANGES_WITH_HIDINGS,
     CHANGES_WITH_PROGRESS,
     CHANGES_WITH_TIMES,
@@ -169,6 +172,17 @@ def test_a_file_with_the_progress_of_triggers_opens_for_ever(tmp_path: Path) -> 
         ("default/user:eve", None, None),
         ("default/room:table", None, AT + 9_000),
     ]
+
+
+def test_a_file_with_a_group_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "groups.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert [shard] == CHANGES_WITH_GROUP
+    view = GroupView(shard.records[0].key[0], shard.key.shard)
+    for row in shard.records:
+        view.merge(DURABLE, row)
+    assert (view.group, view.members) == ("staff/eu", {"007": "", "zoë/2": "Zoë Lee"})
+    assert view.declared_at == AT
 
 
 @pytest.mark.slow

@@ -49,7 +49,9 @@ class MemberList(Tapped):
         is_done = earlier in world.acted and world.acted[earlier].refusal is None
         if not (is_done or screen.is_closed or self._gateway is None):
             members = dict.fromkeys(map(UserId, self._users), "")
-            request = world.act(self._gateway.name, ChangeGroup(self._group, members, replaces=True))
+            request = world.act(
+                self._gateway.name, ChangeGroup(self._group, members, replaces=True)
+            )
             world.after(_PATIENCE_MS, partial(self._declare, screen, request))
 
     def _take(self, message: ServerMessage) -> None:
