@@ -252,6 +252,9 @@ bench-webhooks: $(STAMP)  ## let 5,000 of 19,000 users leave during a cut, and t
 bench-triggers: $(STAMP)  ## measure what 50,000 triggers cost while armed, and when they fire (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_triggers $(ARGS)
 
+bench-groups: $(STAMP)  ## open, watch and declare groups in a workspace of 20,000 users (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_groups $(ARGS)
+
 bench-sizing: $(STAMP)  ## measure what the loss of one node costs (ARGS="--quick")
 	$(BIN)/python -m benchmarks.bench_sizing $(ARGS)
 

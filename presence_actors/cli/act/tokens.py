@@ -21,6 +21,7 @@ Join = Annotated[list[str] | None, typer.Option(help="A room to join and watch; 
 Watch = Annotated[list[str] | None, typer.Option(help="A room to watch; repeatable.")]
 Say = Annotated[list[str] | None, typer.Option(help="A room to broadcast in; repeatable.")]
 WatchUser = Annotated[list[str] | None, typer.Option(help="A user to watch; repeatable.")]
+Group = Annotated[list[str] | None, typer.Option(help="A group to watch; repeatable.")]
 Keep = Annotated[
     list[str] | None,
     typer.Option(help="A room in which triggers count her while invisible; repeatable."),
@@ -56,6 +57,7 @@ def token(  # noqa: PLR0913  # each is an option
     watch: Watch = None,
     say: Say = None,
     watch_user: WatchUser = None,
+    group: Group = None,
     token_id: TokenId = None,
     ephemeral: Annotated[
         bool, typer.Option("--ephemeral", help="For a guest: store no last seen and no intent.")
@@ -72,7 +74,7 @@ def token(  # noqa: PLR0913  # each is an option
 ) -> None:
     """Print a token signed with the gateways' key, for a user or (--scope) an app server.
 
-    With rooms or users, the token opens only those. Names are literal, unless you give --patterns.
+    The token opens only what it names. Names are literal, unless you give --patterns.
     """
     from presence_actors.signing.tokens import mint
 
@@ -94,6 +96,7 @@ def token(  # noqa: PLR0913  # each is an option
         watch=named(watch),
         say=named(say),
         users=named(watch_user),
+        groups=named(group),
         token_id=token_id,
         ephemeral=ephemeral,
         profile=parse_fields("--profile", profile),
@@ -119,12 +122,13 @@ def permit(  # noqa: PLR0913  # each is an option
     watch: Watch = None,
     say: Say = None,
     watch_user: WatchUser = None,
+    group: Group = None,
     token_id: TokenId = None,
     profile: Profile = None,
     keep: Keep = None,
     visible_in: VisibleIn = None,
 ) -> None:
-    """Print a permit that opens exactly these rooms and users, in addition to a user's token."""
+    """Print a permit that opens exactly what it names, in addition to a user's token."""
     from presence_actors.signing.tokens import mint_permit
 
     ttl_ms = parse_duration("--ttl", ttl)
@@ -141,6 +145,7 @@ def permit(  # noqa: PLR0913  # each is an option
         watch=named(watch),
         say=named(say),
         users=named(watch_user),
+        groups=named(group),
         token_id=token_id,
         profile=parse_fields("--profile", profile),
         keep=named(keep),

@@ -11,7 +11,7 @@ import jwt
 import msgspec
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.commands import Explain, Privacy, ReadPrivacy
+from presence_actors.core.commands import Explain, Privacy, ReadGroup, ReadPrivacy
 from presence_actors.core.effects import Answer, CommandResult, Deliver, GatewayEffect, TopicAnswer
 from presence_actors.core.events import (
     ActRequested,
@@ -29,6 +29,7 @@ from presence_actors.core.messages import PeerMessage
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,
+    GroupCounts,
     Hello,
     Ok,
     OwnIntent,
@@ -139,6 +140,10 @@ class ScriptedMachine:
                 result = CommandResult(
                     request, now.wall, self.refusal, privacy, self.awaited, intent=OwnIntent()
                 )
+                if isinstance(command, ReadGroup):
+                    result = msgspec.structs.replace(
+                        result, counts=GroupCounts(group=command.group)
+                    )
                 return [] if self.mute else [result]
         return []
 

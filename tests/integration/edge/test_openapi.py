@@ -15,7 +15,11 @@ import pytest
 import yarl
 
 from presence_actors.core.grants import Scope
-from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
+from presence_actors.core.limits import (
+    BROADCASTS_PER_SECOND_MAX,
+    CLIENT_FRAME_BYTES_MAX,
+    GROUP_BODY_BYTES_MAX,
+)
 from presence_actors.core.views import ZoneSummary
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
 from presence_actors.edge.auth.console_tokens import console_token
@@ -225,7 +229,9 @@ def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[
         404: BAD.get((method, path), url),
         503: more + "max_staleness=5s" if path in STALE else url,
     }
-    bodies: dict[int, object] = {413: BIG}
+    bodies: dict[int, object] = {
+        413: b" " * (GROUP_BODY_BYTES_MAX + 1) if "members" in path and status == 413 else BIG
+    }
     tokens = {401: WRONG}
     headers: dict[int, dict[str, str]] = {304: {"If-None-Match": "*"}}
     if path == "/v1/heartbeat" and method != "options":
@@ -264,7 +270,7 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ask, machine = asker(gateway), gateway.machine
     url, body, token, headers = _asked(method, path, status)
     machine.refusal = Err(code=ErrorCode.KICKED, message="kicked") if status == 409 else None
-    if status == 429 and path.endswith(("/intent", "{session}")):
+    if status == 429 and path.endswith(("/intent", "{session}", "{group}")):
         machine.refusal = Err(code=ErrorCode.RATE_LIMITED, message="the quota is used up")
     machine.awaited = ["b/w0"] if status == 202 else []
     if status == 503:

@@ -22,6 +22,15 @@ class Client {
     this.resume = this.startedAt = this.heardAt = this.changedAt = this.lastId = 0;
     /** The `sub` requests without an answer, by id. */
     this.requests = new Map();
+    /** The fields of each `sub` of groups, and the last counts of each group. */
+    this.groupSubs = [];
+    this.counts = undefined;
+  }
+
+  watchGroups(subs) {
+    this.groupSubs = subs;
+    this.counts = new Map();
+    if (this.isWelcomed) this.connection.send(...subs.map((fields) => this.sub(fields)));
   }
 
   start() {
@@ -89,6 +98,7 @@ class Client {
     if (message.type === "welcome") return this.onWelcome(message);
     if (message.type === "err") return this.onError(message);
     if (message.type === "ok") return this.requests.delete(message.id);
+    if (message.type === "group") return this.counts.set(message.group, message);
     const wasIncomplete = this.beliefs.missing > 0;
     this.beliefs.take(message);
     if (wasIncomplete && this.beliefs.missing === 0) this.crowd.onListed(this);
@@ -102,7 +112,8 @@ class Client {
     const since = (this.since ??= server_ms);
     const sets = this.beliefs.rooms.map(({ topic }) => ({ type: "set", topic, meta: {}, since }));
     if (this.status !== this.helloStatus) sets.unshift({ type: "set", status: this.status });
-    this.connection.send(...sets, ...this.subscriptions().map((fields) => this.sub(fields)));
+    const subs = [...this.subscriptions(), ...this.groupSubs];
+    this.connection.send(...sets, ...subs.map((fields) => this.sub(fields)));
     this.session = session;
     this.isWelcomed = true;
     this.policy.attempts = 0;

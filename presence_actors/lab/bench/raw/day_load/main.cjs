@@ -170,6 +170,27 @@ const COMMANDS = {
     };
   },
 
+  /** Gives each session its `sub`s of groups, and waits until the online ones have all counts. */
+  async watchGroups(subs, seconds) {
+    const endAt = performance.now() + seconds * 1_000;
+    for (const [session, client] of clients.entries()) {
+      client.watchGroups(subs[session]);
+      if (session % 10 === 0) await sleep(TICK_MS);
+    }
+    for (const { counts, groupSubs } of crowd.online.values()) {
+      while (counts.size < groupSubs[0].groups.length) {
+        if (performance.now() > endAt) throw new Error(`a group had no counts after ${seconds} s`);
+        await sleep(TICK_MS);
+      }
+    }
+  },
+
+  /** Returns the different numbers of present members that the online clients have for a group. */
+  presentIn(group) {
+    const counts = Array.from(crowd.online.values(), (client) => client.counts.get(group));
+    return [...new Set(counts.map(({ online = 0, away = 0, dnd = 0 }) => online + away + dnd))];
+  },
+
   waiting: () => crowd.waiting.size,
   checksums: () => Array.from(crowd.online.values(), (client) => client.beliefs.checksum()),
 };
