@@ -7,6 +7,9 @@ linear work has a ratio of 10.
 In `neighbour`, one caller sends its largest requests on 200 connections, and pauses only when it is
 told to. Another tenant makes 30 calls a second. Frames are shared out by user, so many users of one
 tenant can still overload a gateway together.
+
+In `rush`, 12,000 clients of one tenant come within a second, and each watches 20 others. Until the
+last is in, another tenant has five logins a second.
 """
 
 from __future__ import annotations
@@ -27,7 +30,9 @@ from typing import Final
 import aiohttp
 import numpy as np
 import uvloop
+import yarl
 
+from benchmarks.crowd import Crowd
 from benchmarks.own_process import OwnProcess
 from benchmarks.runner import RunContext, Runner
 from presence_actors.backend import AsyncBackend
@@ -35,6 +40,7 @@ from presence_actors.client import PresenceClient, connect
 from presence_actors.config import AbuseLimits
 from presence_actors.core import limits
 from presence_actors.core.grants import Scope
+from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.figures import Figure
 from presence_actors.lab.bench.meters import Processes
 from presence_actors.signing.tokens import mint
@@ -44,6 +50,8 @@ _KEY: Final = b"thirty-two bytes that guard none"
 _HOUR: Final = dt.timedelta(hours=1)
 #: Stands for the limit of things that have none.
 _MANY: Final = 10_000
+#: A login that has failed counts as one of this length.
+_LOGIN_S_MAX: Final = 10
 _CONNECTIONS: Final = AbuseLimits().user_connections or 0
 
 
@@ -177,7 +185,7 @@ class Flood:
         return [f"n{next(self._numbers) % among}" for _ in range(count)]
 
     async def read(self, route: str, count: int) -> None:
-        """Read names, of as many as a user may watch in a day."""
+        """Read names, of fewer than a user may watch in a day."""
         await self._request("GET", route + ",".join(self.names(count, 20_000)), self._user)
 
     async def scan(self) -> None:
@@ -284,7 +292,44 @@ def neighbour(context: RunContext) -> Iterator[Figure]:
         yield Figure(f"{kind}: marks", len(delays), marks, "", aim=0)
 
 
+async def _log_in_beside(url: str, rush: Callable[[], float]) -> tuple[list[float], float]:
+    """Return how long each login of another tenant took, and the seconds of the rush."""
+    kit = AsyncBackend(url, key=_KEY, namespace="quiet")
+
+    async def log_in(user: str, due: float) -> float:
+        with contextlib.suppress(PresenceError):
+            async with connect(url, kit.token(user), timeout_s=_LOGIN_S_MAX):
+                return 1_000 * (time.monotonic() - due)
+        return 1_000 * _LOGIN_S_MAX
+
+    rushing = asyncio.create_task(asyncio.to_thread(rush))
+    began, logins = time.monotonic(), list[asyncio.Task[float]]()
+    while not rushing.done():
+        await asyncio.sleep((due := began + len(logins) / 5) - time.monotonic())
+        logins.append(asyncio.create_task(log_in(f"n{len(logins)}", due)))
+    return await asyncio.gather(*logins), await rushing
+
+
+def rush(context: RunContext) -> Iterator[Figure]:
+    """Let the clients of one tenant come all at once, while those of another log in."""
+    count = 200 if context.options.quick else 12_000
+    for kind in (one for one in ("arrive", "return") if context.options.case in one):
+        context.step(what := f"{count:,} clients {kind}")
+        create = partial(Crowd, _KEY, "loud")
+        with _server(context.folder) as (url, _), OwnProcess(create, "crowd") as crowd:
+            crowd("keep_alive")
+            if kind == "return":
+                crowd("open", port=yarl.URL(url).port, count=count, at_once=50)
+            else:
+                crowd("add", port=yarl.URL(url).port, count=count)
+            delays, span_s = uvloop.run(_log_in_beside(url, partial(crowd, "rush", friends=20)))
+        yield Figure(f"{what}: the slowest other login", len(delays), max(delays), "ms", aim=2_000)
+        yield Figure(f"{what}: until all are in", 1, span_s, "s")
+
+
 if __name__ == "__main__":
-    runner = Runner("At the limits", [growth, neighbour], quick="200 of each thing, short floods")
+    runner = Runner(
+        "At the limits", [growth, neighbour, rush], quick="200 of each thing, short floods"
+    )
     runner.add_argument("--case", default="", metavar="WORDS", help="only the matching rows")
     runner.run()

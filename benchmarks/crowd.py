@@ -7,6 +7,7 @@ itself. These validate only as much as their counts require.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 import re
@@ -19,9 +20,10 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.ids import SessionId
-from presence_actors.core.vocabulary import Bye, ClientMessage, Hello, Ping, Set
+from presence_actors.core.ids import DEFAULT_NAMESPACE, SessionId, UserId
+from presence_actors.core.vocabulary import STATUSES_CAP, Bye, ClientMessage, Hello, Ping, Set, Sub
 from presence_actors.lab.bench.results import InvalidRun
+from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
 __all__ = ["Crowd", "Done", "Socket", "frames_of"]
@@ -36,6 +38,8 @@ _RETRY_AFTER: Final = re.compile(rb"(?i)\r\nretry-after: *([0-9.]+)")
 _STAMP: Final = re.compile(rb'"t":([0-9]{2,})')
 _CONNECT_S: Final = 120.0
 _FRAMES_S: Final = 30.0
+#: As in our clients: the time for one attempt, and the spread of the next.
+_GREETING_S, _JITTER_S = 5.0, 1.0
 #: Each client beats in one of the steps of this interval.
 _BEAT_S, _BEAT_STEPS = 25.0, 100
 
@@ -59,7 +63,7 @@ class Socket(asyncio.Protocol):
         on_lost: Called when the connection ends, with the close code, or 0 without a close frame.
     """
 
-    transport: asyncio.Transport
+    transport: asyncio.Transport | None = None
 
     def __init__(self, on_frame: Callable[[bytes], None], on_lost: Callable[[int], None]) -> None:
         self._on_frame, self._on_lost = on_frame, on_lost
@@ -68,12 +72,12 @@ class Socket(asyncio.Protocol):
         #: The delay that the server asked for when it refused the client.
         self.retry_after_s = 0.0
 
-    async def open(self, port: int) -> None:
+    async def open(self, port: int, query: str = "") -> None:
         """Connect and upgrade, with as many headers as a browser sends, or raise `OSError`."""
         loop = asyncio.get_running_loop()
         self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port)
         self.send(
-            f"GET /ws HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: Upgrade\r\n"
+            f"GET /ws{query} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: Upgrade\r\n"
             "Pragma: no-cache\r\nCache-Control: no-cache\r\nUser-Agent: a browser, 1.0 (load)\r\n"
             "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
             "Accept-Encoding: gzip, deflate, br\r\nAccept-Language: en-GB,en;q=0.9\r\n"
@@ -82,14 +86,19 @@ class Socket(asyncio.Protocol):
         )
         head = await self._response
         if not head.startswith(b"HTTP/1.1 101"):
-            self.transport.close()
+            self.close()
             self.retry_after_s = float(found[1]) if (found := _RETRY_AFTER.search(head)) else 0.0
             raise ConnectionError(f"no upgrade: {head[:40]!r}")
 
     def send(self, data: bytes) -> None:
         """Send frames, unless the connection has ended."""
-        if not self.transport.is_closing():
+        if self.transport is not None and not self.transport.is_closing():
             self.transport.write(data)
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self.transport is not None:
+            self.transport.close()
 
     def connection_lost(self, _error: Exception | None, /) -> None:
         """Fail a pending upgrade, and report the loss."""
@@ -125,7 +134,7 @@ class Socket(asyncio.Protocol):
         elif first == _CLOSE:
             self._code = int.from_bytes(payload[:2])
             self.send(_frame(_CLOSE, payload[:2]))
-            self.transport.close()
+            self.close()
 
 
 @dataclass
@@ -141,15 +150,22 @@ class Done:
 class _Client:
     port: int
     user: str
+    token: str
     session: SessionId | None = None
     attempts: int = 0
-    socket: Socket = field(init=False)
+    socket: Socket = field(default_factory=lambda: Socket(lambda _: None, lambda _: None))
 
 
 class Crowd:
-    """The clients of one server. Run them in an `OwnProcess`, apart from the measured one."""
+    """The clients of one server. Run them in an `OwnProcess`, apart from the measured one.
 
-    def __init__(self) -> None:
+    Args:
+        key: Signs their tokens. Without one, the server must be in development mode.
+        namespace: Their tenant.
+    """
+
+    def __init__(self, key: bytes | None = None, namespace: str = DEFAULT_NAMESPACE) -> None:
+        self._key, self._namespace = key, namespace
         self._clients: list[_Client] = []
         self._done = Done()
         self._beating: asyncio.Task[None] | None = None
@@ -167,11 +183,41 @@ class Crowd:
 
         self._beating = asyncio.create_task(beat_for_ever())
 
+    async def add(self, *, port: int, count: int, prefix: str = "user") -> None:
+        """Make more clients, and connect none."""
+        for number in range(len(self._clients), len(self._clients) + count):
+            user = f"{prefix}-{number}"
+            token = f"dev:{user}"
+            if self._key is not None:
+                token = mint(user, key=self._key, namespace=self._namespace)
+            self._clients.append(_Client(port, user, token))
+
+    async def rush(self, *, friends: int) -> float:
+        """Break all connections, and let all clients come within a second and watch their friends.
+
+        Return the seconds until the last one is welcomed.
+        """
+        began, users = time.monotonic(), [UserId(client.user) for client in self._clients]
+
+        async def come(client: _Client) -> None:
+            pause_s, is_in = 0.0, False
+            while not is_in:
+                client.socket.close()
+                await asyncio.sleep(pause_s + _JITTER_S * random.random())
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_GREETING_S):
+                        is_in = await self._attempt(client)
+                pause_s = client.socket.retry_after_s
+            client.socket.send(frames_of(Sub(users=random.sample(users, friends))))
+
+        async with asyncio.timeout(2 * _CONNECT_S):
+            await asyncio.gather(*map(come, self._clients))
+        return time.monotonic() - began
+
     async def open(self, *, port: int, count: int, at_once: int, prefix: str = "user") -> None:
         """Connect more clients, and wait until each is welcomed."""
-        numbers = range(len(self._clients), len(self._clients) + count)
-        new = [_Client(port, f"{prefix}-{one}") for one in numbers]
-        self._clients += new
+        await self.add(port=port, count=count, prefix=prefix)
+        new = self._clients[len(self._clients) - count :]
         waiting = iter(new)
 
         async def connect_in_turn() -> None:
@@ -244,10 +290,13 @@ class Crowd:
 
         client.socket = Socket(on_frame, on_lost)
         try:
-            await client.socket.open(client.port)
+            query = "" if self._namespace == DEFAULT_NAMESPACE else f"?ns={self._namespace}"
+            await client.socket.open(client.port, query)
         except OSError:
             return False
-        hello = Hello(token=f"dev:{client.user}", session=client.session, resume=client.attempts)
+        hello = Hello(
+            token=client.token, session=client.session, resume=client.attempts, caps=[STATUSES_CAP]
+        )
         client.attempts += 1
         client.socket.send(frames_of(hello))
         return await ready

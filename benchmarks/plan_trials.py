@@ -130,7 +130,7 @@ class Population:
         for device in self._devices:
             socket, device.socket = device.socket, None
             if socket is not None:
-                socket.transport.close()
+                socket.close()
 
     async def _repeat(self, act: Callable[[_Device], None], rate: float) -> None:
         """Act at random times, but exactly `rate` times per second in the long run."""

@@ -32,8 +32,10 @@ export interface Server {
   readonly backend: Backend
   readonly key: string | undefined
   readonly webhookKey: string
-  /** Resolve when `backend` reads that status, and reject if it does not in time. Default: 10 s. */
-  waitFor(user: string, status: Status["status"], options?: { timeoutMs?: number }): Promise<Status>
+  /** Return the kit of a tenant. `backend` is that of the namespace `default`. */
+  backendFor(namespace: string): Backend
+  /** Resolve when the kit reads that status, and reject if it does not in time. Default: 10 s. */
+  waitFor(user: string, status: Status["status"], options?: { timeoutMs?: number; namespace?: string }): Promise<Status>
   /**
    * Post the webhook of an armed trigger now, whether or not its user is there, and end the trigger.
    * Resolves once the app has answered, and rejects unless that was with 2xx. Default `reason`: `left`.

@@ -127,6 +127,8 @@ class Server:
         self._urls: list[str] = []
         self._metrics_urls: list[str] = []
         self._backend: Backend | None = None
+        #: The kits of other namespaces.
+        self._tenants: dict[str, Backend] = {}
         self._clients = contextlib.ExitStack()
         #: The time of day at the start.
         self._began = 0.0
@@ -228,15 +230,37 @@ class Server:
         self._require_sound_clock()
         return self._require_running()
 
-    def token(self, user: str, **claims: Any) -> str:  # noqa: ANN401  # by claim
+    def backend_for(self, namespace: str) -> Backend:
+        """Return the kit of a tenant. `backend` is that of the namespace `default`."""
+        self._require_sound_clock()
+        return self._kit(namespace)
+
+    def _kit(self, namespace: str) -> Backend:
+        default = self._require_running()
+        if namespace == DEFAULT_NAMESPACE:
+            return default
+        if namespace not in self._tenants:
+            key = self.token_key or msgspec.UNSET
+            kit = Backend(self._urls, key=key, webhook_key=self.webhook_key, namespace=namespace)
+            self._tenants[namespace] = self._clients.enter_context(kit)
+        return self._tenants[namespace]
+
+    def token(
+        self,
+        user: str,
+        *,
+        namespace: str = DEFAULT_NAMESPACE,
+        **claims: Any,  # noqa: ANN401  # by claim
+    ) -> str:
         """Return a token for a user. Takes the arguments of `Backend.token`."""
-        return self._require_running().token(user, **claims)
+        return self._kit(namespace).token(user, **claims)
 
     def connect(
         self,
         user: str,
         *,
         node: int = 0,
+        namespace: str = DEFAULT_NAMESPACE,
         profile: Mapping[str, object] | None = None,
         **options: Any,  # noqa: ANN401  # by option
     ) -> blocking.PresenceClient:
@@ -246,11 +270,12 @@ class Server:
         arguments of `token`, such as `keep`. With rooms or users, it has only those.
         """
         url = self.urls[self._zone.require_node(node)]
-        names = inspect.signature(self.backend.token).parameters.keys() & options.keys()
+        backend = self.backend_for(namespace)
+        names = inspect.signature(backend.token).parameters.keys() & options.keys()
         claims = {name: options.pop(name) for name in names}
         if self.token_key and claims.keys().isdisjoint(_PERMISSIONS):
             claims |= {name: [Prefix("")] for name in ("join", "say", "users")}
-        token = partial(self.backend.token, user, profile=profile, **claims)
+        token = partial(backend.token, user, profile=profile, **claims)
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})
         self._clients.callback(client.close)
@@ -261,10 +286,11 @@ class Server:
         user: str,
         status: str,
         *,
+        namespace: str = DEFAULT_NAMESPACE,
         activities: Mapping[str, object] | None = None,
         timeout_s: float = 10.0,
     ) -> Status:
-        """Wait until `backend` reads this status of a user, and return all that it reads.
+        """Wait until the kit reads this status of a user, and return all that it reads.
 
         With `activities`, also wait until the user shows exactly these.
 
@@ -273,7 +299,7 @@ class Server:
         """
         deadline = time.monotonic() + timeout_s
         while True:
-            found = self.backend.statuses([user])[user]
+            found = self.backend_for(namespace).statuses([user])[user]
             if found.status != status:
                 instead = f"is {found.status}, not {status}"
             elif activities is not None and found.activities != activities:
@@ -323,37 +349,34 @@ class Server:
                 "the server has no webhook",
                 remedy="give the app's URL as webhook=, or to set_webhook",
             )
-        key = self.token_key or msgspec.UNSET
-        with Backend(self.urls, key=key, namespace=namespace) as tenant:
-            found = _armed(tenant, id, are_some=True)
-            if not found:
-                raise UsageError(
-                    f"no trigger {id!r} is armed in the namespace {namespace!r}; "
-                    "it was never set, was cancelled, or has fired"
-                )
-            if len(found) > 1:
-                raise UsageError(
-                    f"several triggers have the id {id!r}", remedy="never use an id twice"
-                )
-            if not found[0].target:
-                raise UsageError(f"the user of {id!r} is forgotten, so it fires by itself")
-            now = WallMs(int(time.time() * 1_000))
-            is_nameless = reason == LeaveReason.ERASED and found[0].user is not None
-            user, room = (None, None) if is_nameless else (found[0].user, found[0].room)
-            notify = NotifyGone(
-                shard=ShardId(0),
-                id=uuid.uuid4().hex,
-                namespace=namespace,
-                trigger=id,
-                user=None if user is None else UserId(user),
-                room=room,
-                reason=reason,
-                left_at=None if reason is None or is_nameless else now,
-                at=now,
+        tenant = self._kit(namespace)
+        found = _armed(tenant, id, are_some=True)
+        if not found:
+            raise UsageError(
+                f"no trigger {id!r} is armed in the namespace {namespace!r}; "
+                "it was never set, was cancelled, or has fired"
             )
-            self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))
-            tenant.cancel_when_gone(id, **found[0].target)
-            _armed(tenant, id, are_some=False)
+        if len(found) > 1:
+            raise UsageError(f"several triggers have the id {id!r}", remedy="never use an id twice")
+        if not found[0].target:
+            raise UsageError(f"the user of {id!r} is forgotten, so it fires by itself")
+        now = WallMs(int(time.time() * 1_000))
+        is_nameless = reason == LeaveReason.ERASED and found[0].user is not None
+        user, room = (None, None) if is_nameless else (found[0].user, found[0].room)
+        notify = NotifyGone(
+            shard=ShardId(0),
+            id=uuid.uuid4().hex,
+            namespace=namespace,
+            trigger=id,
+            user=None if user is None else UserId(user),
+            room=room,
+            reason=reason,
+            left_at=None if reason is None or is_nameless else now,
+            at=now,
+        )
+        self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))
+        tenant.cancel_when_gone(id, **found[0].target)
+        _armed(tenant, id, are_some=False)
 
     def cut(self, node: int | None = None) -> None:
         """Cut a node, by default the last, off from the others until `heal`.

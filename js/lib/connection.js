@@ -98,6 +98,7 @@ export class Connection {
   constructor(urls, { token, WebSocket, random, home = "", lifecycle }, owner) {
     this.#gateways = new Gateways(urls, random)
     if (globalThis.document && lifecycle !== false) this.#gateways.recall(home)
+    if (typeof token === "string") this.#gateways.noteToken(token)
     if (!WebSocket) throw new TypeError("no WebSocket: pass one in the options")
     const { timers, send, shown, isHidden } = (this.#owner = owner)
     this.#random = random
@@ -265,9 +266,8 @@ export class Connection {
    */
   #open(url, isLast) {
     const address = this.#gateways.nextAddress(url)
-    const { via } = this.#gateways
     /** @type {Socket} */
-    const socket = (this.#attempt = new this.#WebSocket(via ? `${address}${address.includes("?") ? "&" : "?"}${via}` : address, SUBPROTOCOL))
+    const socket = (this.#attempt = new this.#WebSocket(this.#gateways.withQuery(address), SUBPROTOCOL))
     socket._steppedAt = now()
     socket._gateway = url
     socket.onopen = () => {
@@ -294,6 +294,7 @@ export class Connection {
       const token = await this.tokens.forHello()
       if (socket !== this.#attempt) return
       if (token === LATE) return await this.#redialWithToken(socket)
+      this.#gateways.noteToken(`${token}`)
       const session = this.session.forHello(`${token}`, this.#owner.onSessionLapsed)
       const dormant_ms = this.dormancy.ms || undefined
       socket.send(textOf({ type: "hello", token, ...session, dormant_ms, via: this.#gateways.sent?.via, ...this.#owner.hello() }))

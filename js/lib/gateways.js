@@ -2,6 +2,7 @@
 //
 // A client with a home first tries the way there. That attempt costs no wait if it fails.
 
+import { claimsOf } from "./credentials.js"
 import { now } from "./time.js"
 
 /**
@@ -65,6 +66,8 @@ export class Gateways {
   sent
   /** @type {string | undefined} Where the browser keeps the way home for the next page. */
   #key
+  /** That of the last token. With it in the URL, a handshake waits for no other tenant's. */
+  #namespace = ""
 
   /**
    * @param {string | string[]} urls
@@ -87,9 +90,33 @@ export class Gateways {
     try {
       const [url, via] = localStorage.getItem(this.#key)?.split(" ") ?? []
       if (this.given.includes(url)) [this.url, this.via] = [url, via]
+      this.#namespace = localStorage.getItem(`${this.#key} ns`) ?? ""
     } catch {
       this.#key = undefined // Storage is blocked.
     }
+  }
+
+  /**
+   * Keep the namespace of a token, also for the next page, which dials before it has one.
+   * @param {string} token
+   */
+  noteToken(token) {
+    const namespace = `${claimsOf(token)?.ns ?? ""}`.replace(/^default$/, "")
+    try {
+      if (this.#key && namespace !== this.#namespace) localStorage.setItem(`${this.#key} ns`, namespace)
+    } catch {
+      // Storage is full.
+    }
+    this.#namespace = namespace
+  }
+
+  /**
+   * Return the URL of an attempt at an address.
+   * @param {string} address
+   */
+  withQuery(address) {
+    const query = [/^[\w.-]+$/.test(this.#namespace) && `ns=${this.#namespace}`, this.via].filter(Boolean).join("&")
+    return query ? `${address}${address.includes("?") ? "&" : "?"}${query}` : address
   }
 
   /**

@@ -75,15 +75,20 @@ const flagsOf = ({ nodes = 1, webhook, origins = [], times, knobs = {}, flags = 
  */
 const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
   const backend = new Backend(urls, withoutNulls(keys))
+  /** @param {string} namespace */
+  const backendFor = (namespace) => new Backend(urls, { ...withoutNulls(keys), namespace })
   return {
     url,
     httpUrl: http_url,
     urls,
     backend,
+    backendFor,
     ...keys,
-    async waitFor(user, status, { timeoutMs = 10_000 } = {}) {
+    async waitFor(user, status, options = {}) {
+      const { timeoutMs = 10_000, namespace = "default" } = optionsOf(options, ["timeoutMs", "namespace"])
+      const tenant = backendFor(namespace)
       for (const deadline = performance.now() + timeoutMs; ; await sleep(POLL_MS)) {
-        const [found] = (await backend.statuses([user])).values()
+        const [found] = (await tenant.statuses([user])).values()
         if (found.status === status) return found
         if (performance.now() > deadline) throw new Error(`${user} is ${found.status}, and not ${status}, after ${timeoutMs} ms`)
       }
@@ -91,7 +96,7 @@ const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
     async fire(id, options = {}) {
       const { reason = "left", namespace = "default" } = optionsOf(options, ["reason", "namespace"])
       if (!webhook) throw new UsageError("the server has no webhook; give the app's URL as `webhook`")
-      const tenant = new Backend(urls, withoutNulls({ key: keys.key, namespace }))
+      const tenant = backendFor(namespace)
       const [trigger, another] = await armed(tenant, id, true)
       if (!trigger) throw new UsageError(`no trigger "${id}" is armed in the namespace "${namespace}"; it was never set, was cancelled, or has fired`)
       if (another) throw new UsageError(`several triggers have the id "${id}"; never use an id twice`)

@@ -99,6 +99,22 @@ test("the next page begins with the way to the same home, until a gateway names 
   assert.equal(stored.size, 0)
 })
 
+const ACME = `h.${btoa('{"sub":"alice","ns":"acme"}')}.s`
+
+test("the URL names the token's namespace, before the way home", async () => {
+  assert.equal(new Peer(URLS, { token: ACME }).socket.url, "ws://a/ws?ns=acme")
+  assert.equal((await atHome({ token: () => ACME })).socket.url, `ws://b/ws?ns=acme&${via}`)
+})
+
+test("the next page names the namespace before it has a token", async (context) => {
+  const stored = new Map()
+  globalThis.document = { hidden: false }
+  globalThis.localStorage = { getItem: (key) => stored.get(key), setItem: (key, text) => stored.set(key, text), removeItem: (key) => stored.delete(key) }
+  context.after(() => (globalThis.document = globalThis.localStorage = undefined))
+  await new Peer(URLS, { token: () => ACME }).stand()
+  assert.equal(new Peer(URLS, { token: () => ACME }).socket.url, "ws://a/ws?ns=acme")
+})
+
 test("a home that is no string is refused by name", () => {
   assert.throws(() => new Peer(URLS, { home: 42 }), { name: "TypeError", message: 'the home 42 is a number; pass the string "42"' })
 })

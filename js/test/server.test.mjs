@@ -165,6 +165,15 @@ test("5,000 calls at once all succeed", { skip: !process.env.LONG && "only in th
   assert.deepEqual(answers.flat(), users)
 })
 
+test("a user of a namespace shows only there", async (t) => {
+  const acme = server.backendFor("acme")
+  const client = connect(server.url, { token: await acme.token("tenant"), WebSocket })
+  t.after(() => client.close())
+  await server.waitFor("tenant", "online", { namespace: "acme" })
+  assert.deepEqual([await acme.absent(["tenant"]), await presence.absent(["tenant"])], [[], ["tenant"]])
+  await assert.rejects(server.waitFor("tenant", "online", { ns: "acme" }), { name: "UsageError" })
+})
+
 // The last test of this server, since it kills a gateway.
 test("changes go on at another gateway, and end at the signal", async () => {
   const [stopping, seen] = [new AbortController(), []]

@@ -233,7 +233,9 @@ class PresenceClient:
             name="client",
         )
         get_token = token if callable(token) else None
-        self._connector = Connector(self._host.post, encoding=encoding, get_token=get_token)
+        self._connector = Connector(
+            self._host.post, encoding=encoding, get_token=get_token, token=static_token
+        )
         self._renewals = PermitRenewals(self._host.post)
         #: Keeps the older permit of a slow refresh from arriving after that of the next one.
         self._refreshing = asyncio.Lock()

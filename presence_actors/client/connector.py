@@ -43,6 +43,7 @@ from presence_actors.errors import LoggedOut, RemoteProtocolError, UsageError
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
+from presence_actors.wire.permit_claims import namespace_of
 
 __all__ = ["ENCODINGS", "Connector"]
 
@@ -86,9 +87,12 @@ class _Connection:
         subprotocol: str,
         addresses: list[yarl.URL],
         via: str,
+        namespace: str,
     ) -> None:
         self.url = url
         self._via = via
+        #: That of the token. With it in the URL, the handshake waits for no other tenant's.
+        self._namespace = namespace
         #: The possible addresses of the socket, the next to try first. Shared by all connections to
         #: this gateway, and empty before the first.
         self._addresses = addresses
@@ -119,6 +123,7 @@ class _Connection:
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
             if self.post is None:
                 return None
+            self._namespace = namespace_of(self.token)
             self.report(ConnectDelayed(0))
         # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
         async with aiohttp.ClientSession(middlewares=[via_proxy]) as self.http:
@@ -163,9 +168,10 @@ class _Connection:
         self, http: aiohttp.ClientSession, address: yarl.URL
     ) -> aiohttp.ClientWebSocketResponse | str:
         """Return the socket at an address, or why there is none."""
+        claim = {native.NAMESPACE_PARAMETER: self._namespace} if self._namespace else {}
         try:
             socket = await http.ws_connect(
-                address.extend_query(self._via) if self._via else address,
+                address.extend_query(claim).extend_query(self._via),
                 protocols=(self.subprotocol,),
                 # No limit: one frame holds all changes of a tick, and a client that rejected it
                 # would only receive it again.
@@ -247,6 +253,7 @@ class Connector:
             method of this class.
         encoding: One of `ENCODINGS`.
         get_token: Returns the token for each connection, unless the session has a static token.
+        token: That static token.
 
     Raises:
         UsageError: The encoding is unknown.
@@ -258,6 +265,7 @@ class Connector:
         *,
         encoding: str = "json",
         get_token: Callable[[], str | Awaitable[str]] | None = None,
+        token: str | None = None,
     ) -> None:
         if encoding not in ENCODINGS:
             raise UsageError(
@@ -265,6 +273,7 @@ class Connector:
             )
         self._post = post
         self._tokens = None if get_token is None else Tokens(get_token, self._log_out)
+        self._namespace = namespace_of(token or "")
         self._subprotocol = ENCODINGS[encoding]
         self._encode = _ENCODERS[encoding]
         #: Opening or open connections. The newest is last, and a fallback may precede it.
@@ -282,7 +291,12 @@ class Connector:
         """Connect to a gateway, with `via` added to the query. An open connection stays open."""
         addresses = self._addresses.setdefault(url, [])
         connection = _Connection(
-            url, self._post, subprotocol=self._subprotocol, addresses=addresses, via=via
+            url,
+            self._post,
+            subprotocol=self._subprotocol,
+            addresses=addresses,
+            via=via,
+            namespace=self._namespace,
         )
         connection.post = partial(self._report, connection)
         self._connections.append(connection)

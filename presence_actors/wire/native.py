@@ -30,6 +30,7 @@ from presence_actors.wire.native_messages import (
 from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, is_representable
 
 __all__ = [
+    "NAMESPACE_PARAMETER",
     "SUBPROTOCOL",
     "NativeAdapter",
     "decode_client",
@@ -39,6 +40,8 @@ __all__ = [
 ]
 
 SUBPROTOCOL: Final = "presence.v1.json"
+#: In the URL of a socket, it names the namespace of the token that will follow.
+NAMESPACE_PARAMETER: Final = "ns"
 
 _PING_START: Final = b'{"type":"ping"'
 _PING_BYTES_MAX: Final = 64

@@ -7,9 +7,10 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.instants import WallMs
 
-__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_legacy_key", "is_permit"]
+__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_legacy_key", "is_permit", "namespace_of"]
 
 PERMIT_AUDIENCE: Final = "presence-permit"
 #: Later than any real `exp`, and small enough to convert to milliseconds.
@@ -21,6 +22,7 @@ class _Claims(msgspec.Struct, frozen=True):
     exp: float | None = None
     sub: object = None
     role: object = None
+    ns: object = None
 
 
 def _claims_of(token: str) -> _Claims:
@@ -41,6 +43,12 @@ def is_legacy_key(token: str) -> bool:
     """Return whether a token is a Supabase project's key in its older form: a JWT for no user."""
     claims = _claims_of(token)
     return claims.role in ("anon", "service_role") and not (claims.sub or claims.aud)
+
+
+def namespace_of(token: str) -> str:
+    """Return the namespace that a token claims. It is empty for the default one."""
+    namespace = _claims_of(token).ns
+    return namespace if isinstance(namespace, str) and namespace != DEFAULT_NAMESPACE else ""
 
 
 def expiry_of(permit: str) -> WallMs | None:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
 from typing import Final
 
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.edge.driver.connection import Client
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.driver.tenants import KnownTenants
 
 __all__ = ["FairQueue", "UnauthenticatedClients"]
 
@@ -20,7 +23,7 @@ _SHARE: Final = 0.5
 _BUDGET_S_MAX: Final = 0.03
 #: How long a handshake may wait. Our clients give one of two gateways 3.75 s.
 _HANDSHAKE_S_MAX: Final = 3.0
-#: With more handshakes than this in the queue, it is a third. They have also waited in the kernel's
+#: Beyond a tenant's share of this many, it is a third. They have also waited in the kernel's
 #: queue then, their `hello` will wait too, and a client that gives up first gets no retry slot.
 _CROWD: Final = 200
 #: The time between two looks at handshakes that are held.
@@ -32,18 +35,29 @@ _QUEUED_FRAMES_MAX: Final = 16
 _HELD_FRAMES_MAX: Final = 32
 
 
+@dataclass(slots=True)
+class _Line:
+    """What waits of one tenant."""
+
+    callbacks: deque[Callable[[], None]] = field(default_factory=deque)
+    #: Each with its arrival, its callback, and the callback for after its expiry.
+    handshakes: deque[tuple[float, Callable[[], None], Callable[[], None]]] = field(
+        default_factory=deque
+    )
+
+
 class FairQueue:
     """Runs a limited number of callbacks per iteration, immediately while none is queued.
 
     A handshake, a hello or a disconnect costs a few tenths of a millisecond, and after a network
-    outage thousands arrive in one iteration. Each iteration runs only some, in order of arrival, so
-    that open connections are still served.
+    outage thousands arrive in one iteration. Each iteration runs only some, so that open
+    connections are still served. Tenants take turns, each in order of arrival.
 
     The budget depends on time. Under light load iterations are short, and one callback in each is
     enough. Under heavy load that would be far too few, so the queue gets a share of the time.
 
-    Handshakes come last, and expire. Otherwise a storm would fill the queue until every client had
-    given up before its turn, and the gateway would do nothing but greet them.
+    A tenant's handshakes come last, and expire. Otherwise a storm would fill the queue until every
+    client had given up before its turn, and the gateway would do nothing but greet them.
 
     Args:
         per_turn: Callbacks allowed in even the shortest iteration. More run if they fit in
@@ -58,70 +72,96 @@ class FairQueue:
         self._began = 0.0
         #: How many more callbacks may run in this iteration.
         self._left = per_turn
-        self._waiting: deque[Callable[[], None]] = deque()
-        #: Each with its arrival, its callback, and the callback for after its expiry.
-        self._handshakes: deque[tuple[float, Callable[[], None], Callable[[], None]]] = deque()
+        #: In the order of their turns. No line is empty.
+        self._lines: OrderedDict[str, _Line] = OrderedDict()
         self._scheduled = False
-        #: Says whether handshakes have to wait, even if there is time for them.
-        self.holds_handshakes: Callable[[], bool] = lambda: False
+        #: Turns the claim of a handshake into a tenant.
+        self.tenants = KnownTenants()
+        #: Says whether a tenant's handshakes have to wait, even if there is time for them.
+        self.holds_handshakes: Callable[[str], bool] = lambda _tenant: False
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._handshakes)
+        return sum(len(line.callbacks) + len(line.handshakes) for line in self._lines.values())
 
-    def add(self, callback: Callable[[], None]) -> None:
-        """Run a callback after all that are already queued, except handshakes."""
+    def add(self, callback: Callable[[], None], tenant: str = DEFAULT_NAMESPACE) -> None:
+        """Run a callback after all of the tenant that are already queued, except handshakes."""
         if self._take_turn():
             callback()
         else:
-            self._waiting.append(callback)
+            self._line_of(tenant).callbacks.append(callback)
 
-    def add_handshake(self, callback: Callable[[], None], expired: Callable[[], None]) -> None:
-        """Run a callback when no other is queued, or `expired` if that takes too long."""
-        if self._take_turn() and not self.holds_handshakes():
+    def add_handshake(
+        self, callback: Callable[[], None], expired: Callable[[], None], claim: str = ""
+    ) -> None:
+        """Run a callback when its tenant has no other, or `expired` if that takes too long."""
+        tenant = self.tenants.tenant_of(claim)
+        if self._take_turn() and not self.holds_handshakes(tenant):
             callback()
         else:
-            self._handshakes.append((self._clock(), callback, expired))
+            self._line_of(tenant).handshakes.append((self._clock(), callback, expired))
+
+    def _line_of(self, tenant: str) -> _Line:
+        return self._lines.get(tenant) or self._lines.setdefault(tenant, _Line())
 
     def _take_turn(self) -> bool:
         if not self._scheduled:
             self._scheduled = True
             self._began = self._clock()
             asyncio.get_running_loop().call_soon(self._run_batch)
-        is_free = self._left > 0 and not len(self)
+        is_free = self._left > 0 and not self._lines
         self._left -= is_free
         return is_free
 
     def _run_batch(self) -> None:
-        if self._left == self._per_turn and not len(self):
+        if self._left == self._per_turn and not self._lines:
             # No callback ran in the last iteration.
             self._scheduled = False
             return
-        if self._handshakes and not self._has_work:
+        if self._lines and not any(map(self._has_work, self._lines)):
             asyncio.get_running_loop().call_later(_HELD_S, self._run_batch)
         else:
             asyncio.get_running_loop().call_soon(self._run_batch)
         now = self._clock()
         until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
-        while self._handshakes and self._is_overdue(now):
-            self._handshakes.popleft()[2]()
-        while self._has_work and (self._left or self._clock() < until):
-            self._left = max(0, self._left - 1)
-            (self._waiting.popleft() if self._waiting else self._next_handshake(now))()
+        for tenant, line in [*self._lines.items()]:
+            while line.handshakes and self._is_overdue(line, now):
+                expired = line.handshakes.popleft()[2]
+                self._drop_if_empty(tenant)
+                expired()
+        turns = deque(self._lines)
+        while turns and (self._left or self._clock() < until):
+            if self._has_work(tenant := turns.popleft()):
+                turns.append(tenant)
+                self._left = max(0, self._left - 1)
+                self._take_next(tenant, now)()
 
-    @property
-    def _has_work(self) -> bool:
-        return bool(self._waiting or (self._handshakes and not self.holds_handshakes()))
+    def _has_work(self, tenant: str) -> bool:
+        line = self._lines.get(tenant)
+        return line is not None and bool(line.callbacks or not self.holds_handshakes(tenant))
 
-    def _is_overdue(self, now: float, share: float = 1.0) -> bool:
+    def _is_overdue(self, line: _Line, now: float, share: float = 1.0) -> bool:
         """Return whether the oldest handshake has waited for this share of its time."""
-        wait_s_max = _HANDSHAKE_S_MAX / (3 if len(self._handshakes) > _CROWD else 1)
-        return now - self._handshakes[0][0] >= share * wait_s_max
+        is_crowd = len(line.handshakes) * len(self._lines) > _CROWD
+        return now - line.handshakes[0][0] >= share * _HANDSHAKE_S_MAX / (3 if is_crowd else 1)
 
-    def _next_handshake(self, now: float) -> Callable[[], None]:
-        """Take the oldest. In a long queue take the newest, whose client is sure to wait."""
-        is_long = self._is_overdue(now, share=0.5)
-        return (self._handshakes.pop() if is_long else self._handshakes.popleft())[1]
+    def _take_next(self, tenant: str, now: float) -> Callable[[], None]:
+        """Take the oldest. Of many handshakes take the newest, whose client is sure to wait."""
+        line = self._lines[tenant]
+        if line.callbacks:
+            callback = line.callbacks.popleft()
+        elif self._is_overdue(line, now, share=0.5):
+            callback = line.handshakes.pop()[1]
+        else:
+            callback = line.handshakes.popleft()[1]
+        self._lines.move_to_end(tenant)
+        self._drop_if_empty(tenant)
+        return callback
+
+    def _drop_if_empty(self, tenant: str) -> None:
+        line = self._lines[tenant]
+        if not (line.callbacks or line.handshakes):
+            del self._lines[tenant]
 
 
 class UnauthenticatedClients:
@@ -195,7 +235,7 @@ class UnauthenticatedClients:
                 self.handle_queued(client)
         else:
             client.queued_frames = [frame]
-            self._fair_queue.add(partial(self.handle_queued, client))
+            self._fair_queue.add(partial(self.handle_queued, client), client.tenant)
 
     def is_overflowing(self, client: Client) -> bool:
         """Return whether a client has sent too many frames without waiting for its `welcome`."""

@@ -6,12 +6,17 @@ recovered. Two bounds limit that: a lowest pace, and a longest delay that grows 
 age. Beyond that delay, the slots begin again at half of it. The nearer ones are taken already, so
 a client that got one of those would only be refused again. This way each of its refusals lasts
 longer than the one before, although the gateway does not know who it is.
+
+A tenant with few refusals does not wait for the slots of one with many. It gets the time that its
+client would have if the tenants took turns, whenever that is earlier.
 """
 
 from __future__ import annotations
 
 import math
 from typing import Final
+
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 
 __all__ = ["RetrySlots"]
 
@@ -25,6 +30,8 @@ _PER_S_MIN: Final = 100
 #: The longest delay as a storm begins, and what each ms of its age adds to that.
 _DELAY_MS_START: Final = 8_000
 _DELAY_PER_AGE: Final = 2
+#: How often tenants without a slot ahead are forgotten.
+_SWEEP_MS: Final = 1_000
 
 
 class RetrySlots:
@@ -43,6 +50,9 @@ class RetrySlots:
         self._last_slot = 0.0
         #: A storm begins with a refusal, and ends when no slot is left ahead.
         self._began_ms = self._ends_ms = -math.inf
+        #: The latest slot of each tenant.
+        self._last_of: dict[str, float] = {}
+        self._sweep_at_ms = 0.0
 
     def note_admitted(self, count: int, now_ms: float) -> None:
         """Record that clients have got in."""
@@ -50,7 +60,7 @@ class RetrySlots:
         self._admitted = self._admitted * kept + count * _MS_PER_S / _AVERAGED_MS
         self._noted_ms = now_ms
 
-    def assign(self, now_ms: float) -> int:
+    def assign(self, now_ms: float, tenant: str = DEFAULT_NAMESPACE) -> int:
         """Take the next slot, and return the delay until it in ms."""
         self.note_admitted(0, now_ms)
         if now_ms > self._ends_ms:
@@ -62,4 +72,9 @@ class RetrySlots:
         if self._last_slot > now_ms + delay_ms_max:
             self._last_slot = now_ms + delay_ms_max / 2
         self._ends_ms = max(self._ends_ms, self._last_slot)
-        return max(1, round(self._last_slot - now_ms))
+        if now_ms >= self._sweep_at_ms:
+            self._last_of = {one: at for one, at in self._last_of.items() if at > now_ms}
+            self._sweep_at_ms = now_ms + _SWEEP_MS
+        own = max(self._last_of.setdefault(tenant, now_ms), now_ms) + gap_ms * len(self._last_of)
+        slot = self._last_of[tenant] = min(self._last_slot, own)
+        return max(1, round(slot - now_ms))

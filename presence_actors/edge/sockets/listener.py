@@ -27,6 +27,7 @@ from presence_actors.edge.sockets.websocket import (
     SocketRequest,
     UpgradeCheck,
     after_head,
+    claim_of,
     is_whole,
     may_be_request,
     may_be_upgrade,
@@ -334,7 +335,7 @@ class _Unrouted(asyncio.BufferedProtocol):
             elif may_be_upgrade(data):
                 self._head_complete = True
                 self._stop_timer()
-                self._router.fair_queue.add_handshake(self._decide, self._expire)
+                self._router.fair_queue.add_handshake(self._decide, self._expire, claim_of(data))
             else:
                 self._hand_to_http()
         elif not may_be_request(data):
@@ -352,7 +353,7 @@ class _Unrouted(asyncio.BufferedProtocol):
             self._hand_to_http()
         elif decision.gate is not None:
             admit = partial(self._hand_over, request.key, decision)
-            decision.gate.enter(Lane.STOCK, admit, self._refuse)
+            decision.gate.enter(Lane.STOCK, decision.tenant, admit, self._refuse)
         else:
             self._hand_over(request.key, decision)
 

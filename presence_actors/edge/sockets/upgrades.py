@@ -92,7 +92,8 @@ class Upgrades:
         if isinstance(decision, Admitted):
             if decision.gate is not None:
                 refused = {} if self.router is None else self.router.refused
-                wait_ms = refused.pop(request.transport, 0) or await decision.gate.admit_stock()
+                wait_ms = refused.pop(request.transport, 0)
+                wait_ms = wait_ms or await decision.gate.admit_stock(decision.tenant)
             if not wait_ms:
                 return await serve_socket(request, self._driver, decision, lease_ms=self._lease_ms)
             decision = TOO_MANY
@@ -128,13 +129,16 @@ class Upgrades:
                 "Sec-WebSocket-Protocol",
             )
         adapter, address = _NATIVE[protocol], request.remote or ""
-        authorization = request.headers.get("Authorization")
+        token = bearer(request.headers.get("Authorization"))
+        claim = request.query.get(native.NAMESPACE_PARAMETER, "")
+        tenant = self._driver.fair_queue.tenants.tenant_of(claim)
         return Admitted(
             protocol=protocol,
             opened=lambda conn: self._driver.opened(
-                conn, adapter=adapter, address=address, authorization=bearer(authorization)
+                conn, adapter=adapter, address=address, authorization=token, tenant=tenant
             ),
             is_orderly_close=_never,
+            tenant=tenant,
         )
 
     def turn_away(self, request: SocketRequest | None) -> bytes:
@@ -147,7 +151,7 @@ class Upgrades:
         if not (request and isinstance(decision, Admitted) and decision.protocol):
             admission.note_turned_away()
             return _BUSY_RESPONSE
-        adapter, retry_ms = _NATIVE[decision.protocol], admission.assign_retry()
+        adapter, retry_ms = _NATIVE[decision.protocol], admission.assign_retry(decision.tenant)
         admission.note_turned_away(retry_ms)
         err = Err(code=ErrorCode.RATE_LIMITED, message=TOO_MANY.message, retry_after_ms=retry_ms)
         return (

@@ -13,11 +13,12 @@ from urllib.parse import parse_qsl
 import msgspec
 from multidict import CIMultiDict, CIMultiDictProxy, MultiDict, MultiDictProxy, MultiMapping
 
-from presence_actors.core.ids import ConnectionId
+from presence_actors.core.ids import DEFAULT_NAMESPACE, ConnectionId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.driver.admission import AdmissionGate
 from presence_actors.edge.driver.connection import Conn
+from presence_actors.wire.native import NAMESPACE_PARAMETER
 from presence_actors.wire.validation import FrameRefused
 
 __all__ = [
@@ -36,6 +37,7 @@ __all__ = [
     "UpgradeCheck",
     "UpgradeRequest",
     "after_head",
+    "claim_of",
     "data_frame",
     "is_whole",
     "may_be_request",
@@ -57,6 +59,7 @@ _LINE: Final = re.compile(r"GET (/[!-~]*) HTTP/1\.1")
 _FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)\r\n")
 _FIELDS: Final = re.compile(f"(?:{_FIELD.pattern})*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
+_CLAIM: Final = re.compile(rb"GET [!-~]*?[?&]%b=([\w.-]{1,64})[& ]" % NAMESPACE_PARAMETER.encode())
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
 
@@ -108,6 +111,8 @@ class Admitted(msgspec.Struct, frozen=True):
     is_orderly_close: Callable[[int, str], bool]
     #: Where the upgrade waits for its turn, if the client accepts no retry delay afterwards.
     gate: AdmissionGate | None = None
+    #: Whose turn it takes there.
+    tenant: str = DEFAULT_NAMESPACE
     #: The largest accepted frame, in bytes. Beyond: close 1009.
     frame_bytes_max: int = CLIENT_FRAME_BYTES_MAX
 
@@ -180,6 +185,16 @@ def may_be_request(start: bytes) -> bool:
     (True, False)
     """
     return start[:1].isupper() and len(start) <= _ANY_HEAD_BYTES_MAX
+
+
+def claim_of(head: bytes) -> str:
+    """Return the namespace that the URL of a request names, or an empty string.
+
+    >>> claim_of(b"GET /ws?ns=acme&to=g1 HTTP/1.1"), claim_of(b"GET /ws?dns=x HTTP/1.1 &ns=y ")
+    ('acme', '')
+    """
+    found = _CLAIM.match(head)
+    return "" if found is None else found[1].decode()
 
 
 def is_whole(start: bytes) -> bool:

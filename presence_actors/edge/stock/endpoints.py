@@ -70,6 +70,7 @@ class _Endpoint(ABC):
             ),
             is_orderly_close=is_orderly_close,
             gate=self._driver.admission,
+            tenant=self._driver.note_verified(identity),
             frame_bytes_max=STOCK_FRAME_BYTES_MAX,
         )
 

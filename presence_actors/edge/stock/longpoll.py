@@ -311,7 +311,7 @@ class LongPoll:
             await self._upgrades.delay_refusal()
             return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
-        if await self._driver.admission.admit_stock():
+        if await self._driver.admission.admit_stock(self._driver.note_verified(identity)):
             sent = RefusalSent(bearer=identity, code=TOO_MANY.code, message=TOO_MANY.message)
             refusals.note(sent, cause=TOO_MANY.message)
             await self._upgrades.delay_refusal()

@@ -7,11 +7,13 @@ from itertools import count
 import aiohttp
 import pytest
 
+from presence_actors.client import connect
 from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientTurnedAway
 from presence_actors.core.vocabulary import Hello
 from presence_actors.edge.driver import driver
 from presence_actors.edge.driver.arrivals import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.signing.tokens import mint
 from presence_actors.wire import native, native_msgpack
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import KEY, Gateway, Play
@@ -209,7 +211,7 @@ async def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
     monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=count().__next__))
 
     async with Gateway(limits=EdgeLimits(admissions_per_s=1)) as gateway:
-        gateway.driver.fair_queue.holds_handshakes = lambda: True
+        gateway.driver.fair_queue.holds_handshakes = lambda _tenant: True
         connect = gateway.http.ws_connect
         ours = partial(connect, f"{gateway.url}/ws", protocols=[codec.SUBPROTOCOL])
         async with ours() as socket:
@@ -225,3 +227,27 @@ async def test_a_handshake_that_has_waited_too_long_gets_a_retry_time(
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
                 await other()
             assert (refused.value.status, refused.value.headers["Retry-After"]) == (503, "1")
+
+
+@pytest.mark.parametrize("is_fixed", [True, False])
+async def test_a_client_names_its_tenant_and_passes_the_held_handshakes_of_others(
+    is_fixed: bool,
+) -> None:
+    token = mint("ann", key=KEY, namespace="quiet")
+    async with Gateway(key=KEY) as gateway:
+        gateway.driver.fair_queue.tenants.add("quiet")
+        gateway.driver.fair_queue.holds_handshakes = lambda tenant: tenant != "quiet"
+        async with connect(gateway.url, token if is_fixed else lambda: token, timeout_s=2):
+            assert gateway.driver.counts["turned_away"] == 0
+
+
+async def test_s_dos_storm_only_a_valid_token_gives_a_namespace_a_turn() -> None:
+    async with Gateway(key=KEY) as gateway:
+        for namespace, key in (("forged", KEY + b" other"), ("real", KEY)):
+            url = f"{gateway.url}/ws?ns=claimed"
+            async with gateway.http.ws_connect(url, protocols=[native.SUBPROTOCOL]) as socket:
+                token = mint("ann", key=key, namespace=namespace)
+                await socket.send_json({"type": "hello", "token": token})
+                await socket.receive()
+        tenant_of = gateway.driver.fair_queue.tenants.tenant_of
+        assert [*map(tenant_of, ("claimed", "forged", "real"))] == ["?", "?", "real"]

@@ -246,3 +246,14 @@ def test_the_oldest_member_comes_first_on_request():
 def test_a_server_without_a_key_never_admits_all_origins():
     with pytest.raises(PresenceError, match="needs a key"):
         Server(token_key=None, allowed_origins=["*"]).start()
+
+
+def test_a_user_of_a_namespace_shows_only_there():
+    with Server() as server, server.connect("ann", namespace="acme"):
+        assert server.wait_for("ann", "online", namespace="acme").certain
+        assert status_of(server, "ann").status == "offline"
+        with blocking.connect(server.url, server.token("bob", namespace="acme")):
+            server.wait_for("bob", "online", namespace="acme")
+            assert server.backend_for("acme").absent(["ann", "bob", "cat"]) == ["cat"]
+        with pytest.raises(UsageError, match="namespace"):
+            server.connect("ann", namespace="no such/name")

@@ -18,6 +18,7 @@ import msgspec
 
 from presence_actors.config import AbuseLimits
 from presence_actors.core.effects import LimitReached
+from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, WATCH_HISTORY_BYTES_MAX
@@ -220,20 +221,26 @@ class UserQuotas:
         wait_ms = self._broadcasts.wait_ms(account, now, count=1 + size // _BROADCAST_BYTES)
         return self._refusal("user_broadcasts", account, wait_ms)
 
-    def watch(self, account: str | None, users: Sequence[str]) -> Err | None:
-        """Check a query of these users."""
+    def watch(
+        self, account: str | None, users: Sequence[str], credentials: Credentials | None
+    ) -> Err | None:
+        """Check a query of these users. Those whom the backend names in a permit do not count."""
         if account is None or not users or self._limits.user_watched is None:
             return None
+        if credentials is not None and credentials.latest_permits():
+            users = [user for user in users if not credentials.permits_for(f"user:{user}")]
         watched = self._watched_by_ephemeral if account.endswith(_EPHEMERAL) else self._watched
         now = self._context.now.instant
         return self._refusal("user_watched", account, watched.wait_ms(account, users, now))
 
-    def subscribe(self, account: str | None, users: Sequence[str]) -> Err | None:
+    def subscribe(
+        self, account: str | None, users: Sequence[str], credentials: Credentials
+    ) -> Err | None:
         """Check a subscription to these users.
 
         The code is `too_many`. After `rate_limited`, a client would hold back all its requests.
         """
-        err = self.watch(account, users)
+        err = self.watch(account, users, credentials)
         return None if err is None else msgspec.structs.replace(err, code=ErrorCode.TOO_MANY)
 
     def note_refusal(self, limit: str, identity: Identity) -> None:

@@ -108,7 +108,7 @@ class SubscriptionRequests:
         if total > SUBSCRIPTIONS_PER_CONNECTION_MAX:
             total = len({*connection.topics(), *topics})
         if total <= SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            return quotas.subscribe(connection.account, users)
+            return quotas.subscribe(connection.account, users, connection.credentials)
         quotas.note_refusal("connection_watched", connection.identity)
         error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
         return Err(code=ErrorCode.TOO_MANY, message=error)

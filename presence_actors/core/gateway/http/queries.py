@@ -114,7 +114,7 @@ class Queries:
         )
         is_refused = query.over_limit is not None or self._refusal(query) is not None
         if not is_refused:
-            query.over_limit = quotas.watch(account, event.users)
+            query.over_limit = quotas.watch(account, event.users, query.credentials)
         if is_refused or query.over_limit is not None:
             query.pinned = []
         quotas.opened(account)

@@ -110,7 +110,7 @@ async def test_handshakes_wait_for_the_frames_of_earlier_handshakes(fair_queue) 
 async def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_first() -> None:
     now, is_held, log, done = 0.0, True, [], asyncio.Event()
     queue = FairQueue(1, clock=lambda: now)
-    queue.holds_handshakes = lambda: is_held
+    queue.holds_handshakes = lambda _tenant: is_held
     for at in (0.0, 1.0, 3.5):
         now = at
         queue.add_handshake(partial(log.append, at), partial(log.append, "expired"))
@@ -128,7 +128,7 @@ async def test_held_handshakes_let_other_work_pass_and_then_the_newest_goes_firs
 async def test_a_crowd_of_handshakes_is_refused_while_its_clients_still_listen() -> None:
     now, expired = 0.0, list[int]()
     queue = FairQueue(1, clock=lambda: now)
-    queue.holds_handshakes = lambda: True
+    queue.holds_handshakes = lambda _tenant: True
     for number in range(500):
         queue.add_handshake(expired.clear, partial(expired.append, number))
     for now, count in ((0.9, 0), (1.0, 300), (2.9, 300), (3.0, 500)):  # noqa: B007  # the clock

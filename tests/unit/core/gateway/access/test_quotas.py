@@ -7,7 +7,7 @@ import pytest
 from presence_actors.config import AbuseLimits, load_limits
 from presence_actors.core.effects import Answer, GatewayEffect, LimitReached
 from presence_actors.core.events import ClientConnected, GuestConnected, QueryDropped, QueryReceived
-from presence_actors.core.gateway.access.quotas import DAY_MS
+from presence_actors.core.gateway.access.quotas import DAY_MS, WatchedUsers
 from presence_actors.core.grants import Grants, Scope
 from presence_actors.core.ids import ConnectionId, Namespace, RequestId, UserId
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
@@ -22,6 +22,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unsub,
 )
+from tests.unit.core.gateway.access_stage import AccessStage, permit, token
 from tests.unit.core.gateway.gateway_stage import Stage, closed, only, told
 
 EVE = Identity(Namespace("default"), UserId("eve"))
@@ -180,6 +181,24 @@ def test_s_scrape_subscriptions_queries_and_streams_share_one_count() -> None:
     again = stage.enters("eve", resume=1)
     assert Ok(id=5) in told(stage.says(again, Sub(users=["a", "b", "c"], id=5)), again)
     assert read(stage, *"defgh", identity=SERVER) is None
+
+
+def test_users_in_a_permit_do_not_count_and_can_be_watched_beyond_the_limit() -> None:
+    stage = AccessStage(limits=AbuseLimits(user_watched=1))
+    eve, page = stage.opens(token("eve")), permit("eve", users=["a", "b"])
+    stage.shows(eve, page)
+    assert Ok(id=2) in told(stage.says(eve, Sub(users=["a", "b", "c"], id=2)), eve)
+    assert stage.refuses(eve, Sub(users=["d"], id=3)).code is ErrorCode.TOO_MANY
+    stage.shows(eve, permit("eve", users=["d"]))
+    assert Ok(id=4) in told(stage.says(eve, Sub(users=["d"], id=4)), eve)
+    assert stage.queries(token("eve"), [], ["a", "b"], permits=(page,)).refusal is None
+    assert stage.queries(token("eve"), [], ["a"]).refusal.code is ErrorCode.RATE_LIMITED
+
+
+def test_by_default_a_user_can_page_through_a_directory_of_100_000() -> None:
+    watched = WatchedUsers(AbuseLimits().user_watched)
+    pages = ([f"u{n}" for n in range(at, at + 20_000)] for at in range(0, 100_000, 20_000))
+    assert [watched.wait_ms("eve", page, 0) for page in pages] == [0] * 5
 
 
 def test_s_scrape_a_forbidden_watch_does_not_count() -> None:

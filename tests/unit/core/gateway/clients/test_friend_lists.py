@@ -13,6 +13,7 @@ from presence_actors.core.vocabulary import (
     DOUBT_CAP,
     STATUSES_CAP,
     Hello,
+    Identity,
     Intent,
     Ok,
     Set,
@@ -97,6 +98,20 @@ def test_sessions_go_before_lists_which_take_turns(monkeypatch):
     stage.loses(others[2])
     served = [[e.connections for e in stage.happens(DeadlineReached())] for _ in range(3)]
     assert (served, stage.machine.backlog) == ([[[others[1]]], [[others[3]]], []], 0)
+
+
+def test_a_list_waits_for_one_list_of_another_tenant(monkeypatch):
+    monkeypatch.setattr(limits, "WORK_PER_TICK", 5)
+    stage, request = AccessStage(), Sub(users=[f"u{n}" for n in range(16)])
+    first, *crowd = (watcher(stage, f"w{n}") for n in range(9))
+    known, ann = (stage.opens(Identity("quiet", user)) for user in ("known", "ann"))
+    for connection in (first, known):
+        stage.says(connection, request)
+        stage.passes(KNOBS.gateway_beat_ms)
+    for connection in (*crowd, ann):
+        stage.says(connection, request)
+    served = [stage.happens(DeadlineReached())[0].connections for _ in range(3)]
+    assert served == [[crowd[1]], [ann], [crowd[2]]]
 
 
 def test_a_watcher_that_arrives_between_a_change_and_its_tick_gets_the_change_once():
