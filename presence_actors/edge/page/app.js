@@ -7,6 +7,7 @@
 import { ageOf, contact, gatewayTime, signIn } from "./contact.js"
 import { byId, make, setText, update } from "./elements.js"
 import { oldestReading } from "./feed.js"
+import { group } from "./group.js"
 import { refusals, triggers, webhooks } from "./lists.js"
 import { overview } from "./overview.js"
 import { hrefOf, joined, moment, said, span } from "./parts.js"
@@ -32,6 +33,7 @@ let drawnAt = null
 
 function viewOf(signal) {
   if (place.user) return user(place, signal)
+  if (place.group) return group(place, signal)
   if (place.room) return rooms([place.room], signal)
   if (namedRooms.length && !Object.keys(place).length) return rooms(namedRooms, signal)
   return (VIEWS.get(place.view) ?? overview)(place, signal)
@@ -112,7 +114,7 @@ function putViewAway() {
 }
 
 function tabs() {
-  const isElsewhere = place.user || place.room || (namedRooms.length && !Object.keys(place).length)
+  const isElsewhere = place.user || place.room || place.group || (namedRooms.length && !Object.keys(place).length)
   const current = isElsewhere ? null : VIEWS.has(place.view) ? place.view : ""
   return Object.entries(TABS).filter(([name]) => name !== "zone" || contact.bearer.is_operator).map(([name, title]) =>
     make("a", { href: hrefOf({ view: name || "overview" }), "aria-current": name === current && "page" }, title))

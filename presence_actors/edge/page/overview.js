@@ -135,7 +135,10 @@ function peopleCard(feeds, place) {
 
 function roomsCard({ rooms, members }, place) {
   const { search } = place
-  const byName = search && make("p.exact", "Follow the room ", roomLink(search), ", occupied or not")
+  const byName = search && [
+    make("p.exact", "Follow the room ", roomLink(search), ", occupied or not"),
+    make("p.exact", "Look up the group ", linkTo({ group: search }, said("b", search))),
+  ]
   if (!rooms) return card("occupied", "Rooms", byName, empty("Search for a room by its whole name to follow it."))
   const read = new Map(members.data?.rooms.map((room) => [roomName(room.topic), room]))
   const line = ({ room, users }) => {

@@ -240,3 +240,23 @@ async def test_old_data_goes_when_one_route_fails_and_after_a_sleep(browser_prog
         assert "healthy" not in await page.look("document.body.innerText")
         await page.say("Network.setBlockedURLs", urls=[])
         await page.reads("main", "is healthy")
+
+
+async def test_a_group_is_found_by_its_name_and_paged_online_first(browser_program, tmp_path):
+    async with App() as app, Chromium(browser_program, tmp_path / "profile") as page:
+        name, keys = "team/a b", {f"u{number:02}": f"Name {number:02}" for number in range(59)}
+        await app.kit.set_group(name, {**keys, "zed": f"Zed {MARKUP}"})
+        zed = await app.user("zed")
+        await zed.set_intent("dnd", text=f"status {MARKUP}")
+        await page.open(f"{app.server.http_url}/#token={app.operator_token()}&search={name}")
+        await page.reads(".exact", "Look up the group")
+        await page.click(".exact a[href^='#group=']")
+        await page.reads("#members tr:first-child", "dnd", f"status {MARKUP}", f"Zed {MARKUP}")
+        await page.reads(".group h2", name, "1 to 50 of 60")
+        await page.reads("#tile-offline", "59")
+        await fits(page, tmp_path, "group")
+        await page.click(".pager a")
+        await page.reads(".group h2", "51 to 60 of 60")
+        await page.look("location.hash = 'group=none'")
+        await page.reads(".group", "This group has no members")
+        assert page.complaints == []
