@@ -40,6 +40,8 @@ export interface PermitOptions<List = Names> {
   say?: List
   /** The users whose status may be watched. */
   users?: List
+  /** The groups whose counts and members may be watched. */
+  groups?: List
   /** Default: one hour. */
   ttlMs?: number
   /** The name by which `revokeToken` finds it. */
@@ -151,6 +153,32 @@ export interface OnlineCount {
   complete: boolean
 }
 
+/** The ids of members, or for each id the key to sort by, which watchers see. */
+export type GroupMembers = Names | ReadonlyMap<string, string | null> | { readonly [user: string]: string | null }
+
+/** A member in a window of a group. */
+export interface GroupMember {
+  user: string
+  status: Status["status"]
+  /** What she is sorted by, if that is not her id. */
+  key: string
+  text: string
+  emoji: string
+}
+
+/** The counts of a group by status, and a window of its members. Invisible ones are `offline`. */
+export interface GroupState extends Record<Status["status"], number> {
+  /** The number of members that are `online`, `away` or `dnd`, and of all. */
+  present: number
+  total: number
+  /** False if the counts and the order may be out of date. */
+  certain: boolean
+  /** The position of the first of `members`. */
+  start: number
+  /** The present by key, then the unreachable, then the rest. */
+  members: GroupMember[]
+}
+
 export interface PublishOptions {
   /** Exactly the rooms that the device is in, each with its meta. */
   rooms?: { [room: string]: object }
@@ -220,10 +248,10 @@ export class Backend {
 
   /**
    * Return a login token for a user's clients. It opens the names and prefixes of `join`, `watch`,
-   * `say` and `users`. `keep` and `visibleIn` take a name that ends in `*` only as `exact`.
+   * `say`, `users` and `groups`. `keep` and `visibleIn` take a name that ends in `*` only as `exact`.
    */
   token(user: string, options?: TokenOptions): Promise<string>
-  /** Return a permit that adds exactly these rooms and users to a user's token. */
+  /** Return a permit that adds exactly these rooms, users and groups to a user's token. */
   permit(user: string, options: PermitOptions): Promise<string>
   /**
    * Return what a webhook reports about this namespace. Give a `Request` whose
@@ -310,6 +338,21 @@ export class Backend {
   forget(user: string): Promise<Erasure>
   /** Return how far the erasure of a user has come, or null if none was ordered. */
   forgotten(user: string): Promise<Erasure | null>
+
+  /**
+   * Replace the up to 100,000 members of a group, and return their number once they are saved. Only the
+   * difference is written, and an empty list ends the group. Each 2,000 members add a second to the timeout.
+   */
+  setGroup(name: string, members: GroupMembers): Promise<number>
+  /** Add members or change their keys, remove others, and return the size. */
+  updateGroup(name: string, changes: { add?: GroupMembers; remove?: Names }): Promise<number>
+  /**
+   * Return the counts of a group, and up to 1,000 members from a position on, online first. It applies
+   * nobody's blocks, so let a user's own client watch what she is to see.
+   */
+  group(name: string, options?: { start?: number; size?: number }): Promise<GroupState>
+  /** Return the key of each member of a group, without statuses. */
+  groupMembers(name: string): Promise<Map<string, string>>
 
   /**
    * Ask for one webhook, `Gone`, once the target has certainly been gone for `afterMs`, by default

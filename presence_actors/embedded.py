@@ -52,7 +52,7 @@ _POLL_SECONDS: Final = 0.02
 #: How long a replica may take to learn of a command that another has answered.
 _SPREAD_SECONDS: Final = 1.0
 _DAY_SECONDS: Final = 86_400
-_PERMISSIONS: Final = ("join", "watch", "say", "users")
+_PERMISSIONS: Final = ("join", "watch", "say", "users", "groups")
 #: Stands for the webhook until `set_webhook`. Nothing can listen on this port.
 _NO_RECEIVER: Final = "http://127.0.0.1:0/"
 
@@ -267,14 +267,14 @@ class Server:
         """Return a user's blocking client of one node, for a `with` block. It may do everything.
 
         Takes the options of `presence_actors.client.blocking.connect`, such as `device`, and the
-        arguments of `token`, such as `keep`. With rooms or users, it has only those.
+        arguments of `token`, such as `keep`. With rooms, users or groups, it has only those.
         """
         url = self.urls[self._zone.require_node(node)]
         backend = self.backend_for(namespace)
         names = inspect.signature(backend.token).parameters.keys() & options.keys()
         claims = {name: options.pop(name) for name in names}
         if self.token_key and claims.keys().isdisjoint(_PERMISSIONS):
-            claims |= {name: [Prefix("")] for name in ("join", "say", "users")}
+            claims |= {name: [Prefix("")] for name in ("join", "say", "users", "groups")}
         token = partial(backend.token, user, profile=profile, **claims)
         token()  # Reports a bad name here, and not as a failure to connect.
         client = blocking.connect(url, token, **{"knobs": self._config.knobs, **options})

@@ -139,7 +139,7 @@ def _result_of(backend, step):
     result = getattr(backend, name)(*arguments, **options)
     if name == "changes":
         return [_plain(event) for event in islice(result, len(step.get("result", "?")))]
-    if name in ("statuses", "read_rooms"):
+    if name in ("statuses", "read_rooms", "group_members"):
         return [[key, _plain(value)] for key, value in result.items()]
     if isinstance(result, OnlineUsers | OccupiedRooms | Triggers):
         return {"items": [_plain(item) for item in result], "complete": result.complete}

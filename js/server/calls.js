@@ -5,6 +5,7 @@ import { baseUrl, checkTimeout, identifier, isObject, lastOptionsOf, listOf, opt
 import { follow } from "./changes.js"
 import { UsageError } from "./errors.js"
 import { Gateways } from "./gateways.js"
+import { groupMembers, readGroup, setGroup, updateGroup } from "./groups.js"
 import { webhookVerifiers } from "./keys.js"
 import { revokedAs } from "./names.js"
 import { Listing, roomOf, statusOf, withoutNulls } from "./results.js"
@@ -303,6 +304,28 @@ export class Backend {
   async forgotten(user) {
     const { at, done, awaited } = await this.#get(`${pathOf(user)}/forgotten`, "forget", "at")
     return at === null ? null : { done, awaited }
+  }
+
+  // Groups.
+
+  /** @type {Api["setGroup"]} */
+  setGroup(name, members) {
+    return setGroup(this.#gateways, name, members)
+  }
+
+  /** @type {Api["updateGroup"]} */
+  updateGroup(name, changes) {
+    return updateGroup(this.#gateways, name, changes)
+  }
+
+  /** @type {Api["group"]} */
+  group(name, ...rest) {
+    return readGroup(this.#gateways, name, ...rest)
+  }
+
+  /** @type {Api["groupMembers"]} */
+  groupMembers(name) {
+    return groupMembers(this.#gateways, name)
   }
 
   // Triggers.

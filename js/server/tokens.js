@@ -3,7 +3,7 @@
 import { SignJWT } from "jose"
 
 import { noValue } from "../lib/given.js"
-import { lastOptionsOf, listOf, optionsOf, profileOf, requireValues, stringOf, topicOf, userOf } from "./arguments.js"
+import { identifier, lastOptionsOf, listOf, optionsOf, profileOf, requireValues, stringOf, topicOf, userOf } from "./arguments.js"
 import { UsageError } from "./errors.js"
 import { signingKey } from "./keys.js"
 import { isPrefix, requirePlain, written } from "./names.js"
@@ -18,9 +18,9 @@ const PERMIT = { aud: "presence-permit", charactersMax: 60 * 1024 }
 const PERMISSION_DAYS_MAX = 30
 const KEY_REMEDY = "give a key, also on a laptop: presence serve --jwt-key-file FILE"
 /** @type {(keyof PermitOptions)[]} */
-const OPTIONS = ["join", "watch", "say", "users", "ttlMs", "tokenId", "profile", "keep", "visibleIn"]
+const OPTIONS = ["join", "watch", "say", "users", "groups", "ttlMs", "tokenId", "profile", "keep", "visibleIn"]
 /** The options with names, and their keys in `presence_literal`. */
-const LISTS = /** @type {const} */ ([["join", "join"], ["watch", "watch"], ["say", "say"], ["users", "users"], ["keep", "keep"], ["visibleIn", "visible_in"]])
+const LISTS = /** @type {const} */ ([["join", "join"], ["watch", "watch"], ["say", "say"], ["users", "users"], ["groups", "groups"], ["keep", "keep"], ["visibleIn", "visible_in"]])
 
 export class Signer {
   /** @type {ReturnType<typeof signingKey> | undefined} */
@@ -60,7 +60,7 @@ export class Signer {
     const { ephemeral } = options
     const claims = { ...this.#claims(bearerOf(user), options, TOKEN), ephemeral: ephemeral ? true : undefined }
     if (this.#key) return signed(claims, await this.#key.load(), TOKEN)
-    if (claims.rooms || claims.users || claims.jti || claims.presence_profile || ephemeral) {
+    if (hasPermissions(claims) || claims.jti || claims.presence_profile || ephemeral) {
       throw new UsageError(`a token for development has no permissions, id or profile, and cannot be ephemeral; ${KEY_REMEDY}`)
     }
     if (claims.presence_keep || claims.presence_visible_in || claims.presence_literal) throw new UsageError(`a token for development has no keep and no visibleIn; ${KEY_REMEDY}`)
@@ -74,7 +74,7 @@ export class Signer {
   async permit(user, options) {
     if (!this.#key) throw new UsageError(`a permit needs a key; ${KEY_REMEDY}`)
     const claims = this.#claims(bearerOf(user), optionsOf(options, OPTIONS), PERMIT)
-    if (!claims.rooms && !claims.users) throw new UsageError("the permit opens nothing; name a room or a user")
+    if (!hasPermissions(claims)) throw new UsageError("the permit opens nothing; name a room, a user or a group")
     if (claims.presence_profile && !options.join) throw new UsageError("a permit's profile shows only in its rooms; name a room to join")
     const joined = new Set(claims.rooms?.join?.map(topicOf))
     const unjoined = [...(claims.presence_keep ?? []), ...(claims.presence_visible_in ?? [])].find((room) => !joined.has(topicOf(room)))
@@ -103,7 +103,7 @@ export class Signer {
     const { ttlMs = 3_600_000, tokenId, profile } = options
     const named = namedClaims(options, kind)
     if (!Number.isFinite(ttlMs) || ttlMs < 1_000) throw new UsageError(`ttlMs = ${ttlMs}: give at least 1s, which is 1000`)
-    if ((named.rooms || named.users) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
+    if (hasPermissions(named) && ttlMs > PERMISSION_DAYS_MAX * 86_400_000) {
       throw new UsageError(`ttlMs = ${ttlMs}: permits and tokens with permissions live at most ${PERMISSION_DAYS_MAX} days`)
     }
     const iat = Math.floor(Date.now() / 1_000)
@@ -112,6 +112,9 @@ export class Signer {
     return { sub: user, iat, exp, ns: this.#namespace, ...named, jti, presence_profile: profileOf(profile) }
   }
 }
+
+/** @param {{ rooms?: object, users?: string[], presence_groups?: string[] }} claims */
+const hasPermissions = ({ rooms, users, presence_groups }) => Boolean(rooms || users || presence_groups)
 
 /** @param {string} user */
 const bearerOf = (user) => {
@@ -133,17 +136,18 @@ const namedClaims = (options, kind) => {
       if (kind === PERMIT && isPrefix(name)) throw new UsageError(`${option} has a prefix, and a permit takes only names; list them, or put the prefix into the token`)
       // No refusal would tell that one of these lists has lost its pattern.
       if (kind === TOKEN && (option === "keep" || option === "visibleIn")) requirePlain(name, option)
-      const text = option === "users" ? userOf(written(name)) : written(name)
-      if (option !== "users") topicOf(text)
+      const text = option === "users" ? userOf(written(name)) : option === "groups" ? identifier(written(name), "group") : written(name)
+      if (option !== "users" && option !== "groups") topicOf(text)
       const claim = kind === TOKEN && !isPrefix(name) && text.endsWith("*") ? literal : lists
       const names = (claim[key] ??= [])
       names.push(text)
     }
   }
-  const { join, watch, say, users = [], keep, visible_in } = lists
+  const { join, watch, say, users = [], groups = [], keep, visible_in } = lists
   return {
     rooms: ["join", "watch", "say"].some((option) => option in options) ? { join, watch, say } : undefined,
     users: "users" in options ? users : undefined,
+    presence_groups: "groups" in options ? groups : undefined,
     presence_keep: keep,
     presence_visible_in: visible_in,
     presence_literal: Object.keys(literal).length ? literal : undefined,

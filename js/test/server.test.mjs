@@ -174,6 +174,18 @@ test("a user of a namespace shows only there", async (t) => {
   await assert.rejects(server.waitFor("tenant", "online", { ns: "acme" }), { name: "UsageError" })
 })
 
+test("a group is declared, changed, and read with the online first", async (t) => {
+  assert.equal(await presence.setGroup("crew", new Map([["__proto__", "Zed"], ["mate", "Mate"], ["cook", null]])), 3)
+  assert.equal(await presence.updateGroup("crew", { add: new Set(["boy"]), remove: ["cook"] }), 3)
+  assert.deepEqual([...(await presence.groupMembers("crew"))].sort(), [["__proto__", "Zed"], ["boy", ""], ["mate", "Mate"]])
+  await clientOf(t, "mate")
+  const group = await until(() => presence.group("crew", { size: 2 }).then((found) => found.online && found))
+  assert.deepEqual([group.present, group.total, group.members.map(({ user }) => user)], [1, 3, ["mate", "boy"]])
+  const token = await presence.token("mate", { groups: [prefix("cr")] })
+  const read = (name) => fetch(`${server.httpUrl}/v1/groups/${name}`, { headers: { Authorization: `Bearer ${token}` } })
+  assert.deepEqual([(await read("crew")).status, (await read("other")).status], [200, 403])
+})
+
 // The last test of this server, since it kills a gateway.
 test("changes go on at another gateway, and end at the signal", async () => {
   const [stopping, seen] = [new AbortController(), []]

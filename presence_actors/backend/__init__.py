@@ -16,6 +16,7 @@ gateway and retries. Only `backend_of` may load Ray or a module of the service;
 from presence_actors.backend.blocking import Backend, backend_of
 from presence_actors.backend.calls import AsyncBackend
 from presence_actors.backend.gateways import RequestRefused
+from presence_actors.backend.groups import GroupMember, GroupState
 from presence_actors.backend.results import (
     Erasure,
     HttpSession,
@@ -37,6 +38,8 @@ __all__ = [
     "Erasure",
     "Exact",
     "Gone",
+    "GroupMember",
+    "GroupState",
     "HttpSession",
     "OccupiedRooms",
     "OnlineCount",

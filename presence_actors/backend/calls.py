@@ -20,6 +20,7 @@ from presence_actors.backend import webhooks
 from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.changes import EventReader, follow
 from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
+from presence_actors.backend.groups import GroupCalls
 from presence_actors.backend.results import (
     AsyncOccupiedRooms,
     AsyncOnlineUsers,
@@ -171,6 +172,7 @@ class Signer:
         watch: NameList = UNSET,
         say: NameList = UNSET,
         users: NameList = UNSET,
+        groups: NameList = UNSET,
         ttl_s: int = 3_600,
         token_id: str | UnsetType = UNSET,
         ephemeral: bool = False,
@@ -180,12 +182,12 @@ class Signer:
     ) -> str:
         """Return a login token for a user's clients.
 
-        It opens the rooms to `join`, `watch` or `say` something in, and the `users` to watch. Each
-        is a list of literal names and of `Prefix`es; None is an empty list. The `profile`, such as
-        a name and an avatar, appears in the user's entries in rooms. In the rooms to `keep`, the
-        user counts for triggers even while invisible. In those of `visible_in`, she is then an
-        ordinary member. These two lists open and close no room, and take a name that ends in `*`
-        only as `Exact`.
+        It opens the rooms to `join`, `watch` or `say` something in, and the `users` and `groups` to
+        watch. Each is a list of literal names and of `Prefix`es; None is an empty list. The
+        `profile`, such as a name and an avatar, appears in the user's entries in rooms. In the
+        rooms to `keep`, the user counts for triggers even while invisible. In those of
+        `visible_in`, she is then an ordinary member. These two lists open and close no room, and
+        take a name that ends in `*` only as `Exact`.
         """
         return mint(
             user_of(user),
@@ -196,6 +198,7 @@ class Signer:
             watch=watch,
             say=say,
             users=users,
+            groups=groups,
             token_id=_token_id(token_id),
             ephemeral=ephemeral,
             profile=profile,
@@ -211,13 +214,14 @@ class Signer:
         watch: NameList = UNSET,
         say: NameList = UNSET,
         users: NameList = UNSET,
+        groups: NameList = UNSET,
         ttl_s: int = 3_600,
         token_id: str | UnsetType = UNSET,
         profile: Mapping[str, object] | None = None,
         keep: NameList = UNSET,
         visible_in: NameList = UNSET,
     ) -> str:
-        """Return a permit that adds exactly these rooms and users to a user's token.
+        """Return a permit that adds exactly these rooms, users and groups to a user's token.
 
         It takes no `Prefix`. In the rooms to `join`, the keys of `profile` override those of the
         token's profile. In those of them to `keep`, the user counts for triggers even while
@@ -235,6 +239,7 @@ class Signer:
             watch=watch,
             say=say,
             users=users,
+            groups=groups,
             token_id=_token_id(token_id),
             profile=profile,
             keep=keep,
@@ -268,7 +273,7 @@ class Signer:
         return webhooks.read(keys, headers, _bytes(body, "body"), time.time())
 
 
-class AsyncBackend(Signer):
+class AsyncBackend(Signer, GroupCalls):
     """An app server's access to a cluster, for asyncio. See `Signer` for the arguments.
 
     It works in any event loop, and opens a connection for each request. Within ``async with`` it

@@ -123,6 +123,7 @@ def test_the_queue_uses_up_the_timeout_only_while_no_call_succeeds(scripted, oth
 def test_each_route_for_app_servers_has_a_call(scripted):
     backend, script = scripted((403, {"message": "no"}))
     given = {"until": dt.timedelta(1), "users": ["x"], "last_seen": "nobody", "data": {}}
+    given["members"] = []
     for name, method in inspect.getmembers(backend, inspect.ismethod):
         needed = inspect.signature(method).parameters.values()
         arguments = {
