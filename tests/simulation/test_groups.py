@@ -348,6 +348,19 @@ def test_a_late_repeat_undoes_no_later_change():
     assert world.members(G1) == {"ann": ""}
 
 
+def test_a_change_does_not_begin_after_its_caller_has_given_up():
+    world = Cluster()
+    world.declare(["ann"])
+    request, due = next(world._requests), world.now_at(G0).instant + 500
+    world.tell(G0, ActRequested(request, "default", ChangeGroup("team", {"bob": ""}), deadline=due))
+    world.pause(G0)
+    world.run(600)
+    world.resume(G0)
+    world.run(2_000)
+    assert world.acted[request].refusal.code == ErrorCode.UNAVAILABLE
+    assert world.members() == {"ann": ""}
+
+
 def test_a_forgotten_user_leaves_her_groups_and_their_files():
     world = Cluster()
     world.declare({"ann": "Ann Lee", "bob": ""})

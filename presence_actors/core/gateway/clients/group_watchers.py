@@ -146,7 +146,7 @@ class GroupWatchers:
         for one in filter(audience.windows.__contains__, watchers) if audience.windows else ():
             for window in audience.windows[one]:
                 by_window.setdefault(window, []).append(one)
-        self._gateway.scheduler.work -= len(by_window)
+        self._gateway.scheduler.work -= len(by_window) * (1 + len(mask))
         for window, its in by_window.items():
             members = index.window(window, doubted, mask, certain=counts.certain)
             if behind := [one for one in its if audience.windows[one][window] != members]:

@@ -146,13 +146,15 @@ class GroupCommands:
             queue.write_durable(row)
         gateway.scheduler.work -= 1 + len(batch)
         queue.confirm_saved(gateway.pending_acks.add_command(request))
-        self._deadlines.release(request)
         pending.has_begun = pending.is_saving = True
         return None
 
     def _plan(self, pending: _Pending, command: ChangeGroup) -> Err | None:
         """Find the records to write. Removals go first, so the group is never too large."""
         view, members, made = pending.view, pending.view.members, pending.event.made
+        if (due := pending.event.deadline) is not None and self._gateway.now.instant > due:
+            return _NOT_LOADED  # The caller has gone on, so this could undo her next change.
+        self._deadlines.release(pending.event.request)
         add, remove = command.add, command.remove
         if command.replaces:
             add = {user: key for user, key in add.items() if members.get(user) != key}

@@ -48,6 +48,7 @@ class Groups:
             index = self.by_topic[topic] = GroupIndex(view, len(self._topics.shards))
             view.is_indexed, view.changed = True, dict.fromkeys(view.members)
             self._topics.regrouped[view] = None
+            self.timer.wake()
         index.uses += 1
         self._unused.release(topic)
         return index
