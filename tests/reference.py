@@ -140,10 +140,10 @@ def _class(title, value, listed):
         yield from _markdown(docstring)
     if uses := [use for name, use in _PROTOCOLS.items() if name in members]:
         yield f"It works with {' and '.join(uses)}."
-    yield from _public(title, value, members)
+    yield from _public(title, value, members, listed)
 
 
-def _public(title, value, members):
+def _public(title, value, members, listed):
     attributes, wrapped, methods = [], [], []
     for name, (node, lines) in members.items():
         if name.startswith("_") or name not in _ONLY.get(title, name).split():
@@ -153,7 +153,9 @@ def _public(title, value, members):
             methods += [f"#### `{title}.{name}`", _signature(name, node)]
             methods += _markdown(ast.get_docstring(node))
         elif inspect.isfunction(member):
-            wrapped.append(_link(member.__wrapped__.__qualname__))
+            call = member.__wrapped__
+            owner = next(one for one in listed if getattr(one, call.__name__, None) is call)
+            wrapped.append(_link(f"{listed[owner]}.{call.__name__}"))
         else:
             attributes.append(_attribute(name, node, lines))
     yield "\n".join("- " + ": ".join(filter(None, one)) for one in attributes)
