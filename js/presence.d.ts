@@ -67,7 +67,7 @@ export type Credential = string | { ok: boolean; status: number; text(): Promise
 
 export interface PermitOption {
   /**
-   * Opens the room or the users, if the token does not. A function is called at first, before its
+   * Opens the room, the group or the users, if the token does not. A function is called at first, before its
    * permit expires, and if a gateway refuses that permit after a reconnect. Calls with the same
    * function share one permit, which must open all their rooms and users.
    */
@@ -177,10 +177,10 @@ export type Stop = () => void
 /** A refusal. The request had no effect, unless it is `retrying`, or is an intent that is `unavailable`. */
 export class PresenceError extends Error {
   readonly name: "PresenceError"
-  /** As in docs/protocol.md; `left` if a room was left before it was ready. */
+  /** As in docs/protocol.md; `left` if a room or group was given up before it was ready. */
   readonly code: string | number
   readonly retryAfterMs?: number
-  /** For `forbidden`: the topic, `room:NAME` or `user:NAME`, and what is not allowed there. */
+  /** For `forbidden`: the topic, `room:NAME`, `group:NAME` or `user:NAME`, and what is not allowed there. */
   readonly target?: string
   readonly action?: "join" | "watch" | "say"
   /** Whether the client keeps `target`, and asks for it again once its permit function answers. */
@@ -223,7 +223,10 @@ export interface Room<M = Meta> {
    * keys replaces the promise.
    */
   readonly ready: Promise<Room<M>>
-  /** The size of the room, or of the watched range, as certain as `view`. Undefined until the room is ready. */
+  /**
+   * The size of the room, as certain as `view`, or undefined until it is ready. A call with a range
+   * counts only that. What `count` has loaded does not fall while the room is `starting`.
+   */
   readonly count: Count | undefined
   readonly typing: Typing
   /** Return the users in the room, each with their devices: oldest first by `since`, and then by `ref`. */
@@ -253,10 +256,66 @@ export interface Room<M = Meta> {
   /** Leave the room at once, but keep observing it. */
   unset(): Promise<void>
   /**
-   * Leave the room and stop observing it. A `Room` of another call goes on if it has handlers. Also
-   * resolves if the client is closed first.
+   * Take the device out of the room, whichever call has joined it, and stop observing it. A `Room`
+   * of another call goes on if it has handlers. Also resolves if the client is closed first.
    */
   leave(): Promise<void>
+  /** End only this use of the room. Other calls and hooks go on, and keep the device in it if they have joined. */
+  close(): Promise<void>
+}
+
+/** The number of a group's members with each status. A hidden member counts as `offline`. */
+export interface GroupCounts {
+  online: number
+  away: number
+  dnd: number
+  unreachable: number
+  offline: number
+  unknown: number
+  /** `online`, `away` and `dnd` together. */
+  present: number
+  total: number
+  /** False while a member's status is in doubt, or no gateway confirms the numbers. */
+  certain: boolean
+}
+
+export interface Member {
+  user: string
+  status: Status["status"]
+  /** What your backend has given to sort her by. */
+  key?: string
+  text?: string
+  emoji?: string
+}
+
+/** A part of a group's list, which has the present members first, then the `unreachable` ones, then the rest. */
+export interface GroupWindow {
+  /** The first place. Default: 0. */
+  start?: number
+  /** From 1 to 200. */
+  size: number
+}
+
+/** A group of members that your backend has declared: its counts, and one window of its list. */
+export interface Group {
+  /** Undefined until the group has loaded. */
+  readonly counts: Readonly<GroupCounts> | undefined
+  /** The window that has come last. Empty without one. */
+  readonly members: readonly Member[]
+  /** The place of the first of `members`. After `move` it changes together with them. */
+  readonly start: number
+  /** Whether both `counts` and `members` are certain. */
+  readonly certain: boolean
+  /** Resolves once the counts and the latest window have come, and rejects if they never will. */
+  readonly ready: Promise<Group>
+  /** Fires when a field changes, about once a second at most. A lost connection waits 5 s, as in `Room.onView`. */
+  onChange(handler: (group: Group) => void): Stop
+  /** Like `Client.onRefused`, but only for this group, which is then empty. */
+  onRefused(handler: (error: PresenceError) => void): Stop
+  /** Watch another window, or none. Throws a `PresenceError` for an invalid one, or the fifth on one group. */
+  move(window?: GroupWindow | null): void
+  /** Stop watching. Other calls and hooks for the group go on. */
+  close(): void
 }
 
 /** A set of users, watched regardless of rooms. Users that the gateway refuses are removed. */
@@ -342,18 +401,20 @@ export interface Client {
   /** The user's own intent. Undefined until a gateway has told it, which does not mean "none". */
   readonly intent: Readonly<Intent> | undefined
   readonly activities: Activities
-  /** Join a room and watch it. With `start` or `end`, watch only that range of users. */
-  join<M = Meta, G = M>(room: string, meta?: GivenMeta<M, G>, options?: KeyRange & PermitOption): Room<M>
+  /** Join a room and load all its entries: with `start` or `end` only that range of users, and with `counts` none. */
+  join<M = Meta, G = M>(room: string, meta?: GivenMeta<M, G>, options?: KeyRange & PermitOption & { counts?: boolean }): Room<M>
   /**
    * Watch a room without joining it, or only a range of users. Call it again to change the
    * range: it returns the same `Room`, and users outside the range leave with an empty reason.
    */
   observe<M = Meta>(room: string, options?: KeyRange & PermitOption): Room<M>
   /**
-   * Watch only the `count` of a room, which changes at most once a second. A room that is already
-   * observed keeps its entries, and one with a range throws. `join` and `observe` add the entries.
+   * Watch the `count` of a whole room, which changes at most once a second, and load no entries. It
+   * can join, send, listen and type. It has entries only while another call needs them.
    */
   count(room: string, options?: PermitOption): Room
+  /** Watch the counts of a group, and a window of its members if one is given. Throws like `Group.move`. */
+  group(name: string, options?: PermitOption & { window?: GroupWindow | null }): Group
   watch(users: string | string[], options?: PermitOption): Watch
   /** Renew the token without reconnecting. A token of another user ends the client. */
   setToken(token: Options["token"]): void

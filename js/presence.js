@@ -2,8 +2,8 @@
 //
 // `Client` holds the desired state (joined rooms, subscriptions, status), which outlives connections
 // and is restated on each new one, along with unanswered requests. `lib/connection.js` keeps it
-// connected, `lib/room.js` and `lib/watch.js` hold what the gateway has told, and `lib/link.js`
-// decides whether that is certain.
+// connected, `lib/room.js`, `lib/group.js` and `lib/watch.js` hold what the gateway has told, and
+// `lib/link.js` decides whether that is certain.
 //
 // A gateway serves this file with its imports in place, as one module (`edge/http/pages.py`). So
 // each import has one line and no `as`, and no two files declare the same name.
@@ -15,9 +15,10 @@ import { Device } from "./lib/device.js"
 import { Emitter } from "./lib/emitter.js"
 import { LoggedOut, PresenceError, isInvalid } from "./lib/errors.js"
 import { wrongIntent } from "./lib/given.js"
+import { Group, GroupState, windowKey } from "./lib/group.js"
 import { Handle } from "./lib/handle.js"
 import { ANSWER_MS } from "./lib/heartbeat.js"
-import { roomTopic, userOf, userTopic, wrongName } from "./lib/names.js"
+import { groupTopic, roomTopic, userOf, userTopic, wrongName } from "./lib/names.js"
 import { followPage } from "./lib/page.js"
 import { Refreshes } from "./lib/refresh.js"
 import { AMEND, Requests, aged, inParts } from "./lib/requests.js"
@@ -37,6 +38,8 @@ class Client extends Emitter {
   _connection
   /** The mark that the last connection has given all offline users. */
   #doubt
+  /** Whether this connection gets counts in place of entries, because it has read too slowly. */
+  #isSlow = false
   /** When the device was last used, and the last use that a gateway has been or will be told. */
   #usedAt = now()
   #reportedAt = now()
@@ -51,6 +54,7 @@ class Client extends Emitter {
   /** When each unanswered join was first sent: {topic: time}. A repeat claims it, since the join may be visible. */
   #joinsSent = new Map()
   #device
+  /** The rooms and groups, by topic. */
   #observed = new Map()
   _watches = new Set()
   #stopFollowing
@@ -163,9 +167,10 @@ class Client extends Emitter {
   }
 
   join(name, meta, options) {
-    const handle = this.observe(name, options)
+    const { counts, ...others } = options ?? {}
+    const handle = counts ? this.count(name, others) : this.observe(name, others)
     const room = handle._shared
-    room.set(meta).catch((error) => {
+    handle.set(meta).catch((error) => {
       if (!error.retrying) room._reject(error)
       this._refuse(error, room)
     })
@@ -175,31 +180,37 @@ class Client extends Emitter {
   observe(name, options) {
     const { permit, retry, ...range } = options ?? {}
     const keys = Object.keys(range).length ? range : undefined
-    const room = this.#room(name, { permit, retry })
-    const isNew = !room.ready || room._countsOnly || !isSame(room.keys, keys)
-    room._countsOnly = undefined
-    if (isNew) room._resubscribe(keys)
-    // A call that names a range, or changes what is watched, continues the last one.
-    return (room._latest = ((isNew || keys) && room._latest) || new Handle(room))
+    const room = this._room(name, { permit, retry })
+    // A call that names a range, or ends one, continues the last one.
+    const handle = (room._latest = ((keys || room._latest?._use.range) && room._latest) || new Handle(room, false))
+    handle._use.range = keys
+    room._uses.add(handle._use)
+    room._follow()
+    return handle
   }
 
   count(name, options) {
-    const room = this.#room(name, options ?? {})
-    // A connection has one subscription per room.
-    if (room.keys) throw new TypeError(`${room.topic} is observed with a range, so it has no total`)
-    if (!room.ready) {
-      room._countsOnly = true
-      room._resubscribe()
-    }
-    return (room._latest = new Handle(room))
+    const { start, end, ...permit } = options ?? {}
+    if ((start ?? end) !== undefined) throw new TypeError("a count is of the whole room; observe a range to count that")
+    const room = this._room(name, permit)
+    const handle = new Handle(room, true)
+    room._follow()
+    return handle
   }
 
-  #room(name, options) {
-    const topic = roomTopic(name)
-    const room = this.#observed.get(topic) ?? new Room(this, topic)
-    this.#observed.set(topic, room)
+  group(name, options) {
+    const key = windowKey(options?.window)
+    return new Group(this._group(name, options ?? {}), key)
+  }
+
+  _room = (name, options) => this.#open(Room, roomTopic(name), options)
+  _group = (name, options) => this.#open(GroupState, groupTopic(name), options)
+
+  #open(Kind, topic, options) {
+    const shared = this.#observed.get(topic) ?? new Kind(this, topic)
+    this.#observed.set(topic, shared)
     this._permits.use([topic], options)
-    return room
+    return shared
   }
 
   watch(users, options) {
@@ -293,10 +304,13 @@ class Client extends Emitter {
     for (const part of inParts(users)) this.#requests.send({ type: "unsub", users: part })
   }
 
-  /** Stop observing a room, unless a handle still has handlers. */
-  _forget(topic, error) {
-    if (this.#observed.get(topic)?._listening.size) return
-    if (this.#drop(topic, error)) this.#requests.send({ type: "unsub", topics: [topic] })
+  /** Observe only as much of a room or group as its remaining handles need. */
+  _release(room, error) {
+    const { topic } = room
+    if (this.#observed.get(topic) !== room) return
+    if (room._uses.size) return room._follow()
+    this.#drop(topic, error)
+    this.#requests.send({ type: "unsub", topics: [topic] })
   }
 
   _request(frame) {
@@ -318,7 +332,7 @@ class Client extends Emitter {
     this.#refreshes.disconnect()
     this.activities._stop()
     this.#requests.disconnect(refusal)
-    for (const room of this.#observed.values()) room._messages.cancel()
+    for (const room of this.#observed.values()) room._messages?.cancel()
   }
 
   /** Call `report` unless a recent request has told the gateway of use, or the next hello will. */
@@ -328,11 +342,10 @@ class Client extends Emitter {
     if (isDue && (this._connection.isOpen || this._link.state === "greeting")) report()
   }
 
-  /** Subscribe to a room, from its cursor if it has one. Replaces a pending `sub` of the room. */
+  /** Subscribe to a group, or to a room from its cursor if it has one. Replaces a pending `sub` of it. */
   _sub(room) {
-    const { topic, keys, cursor, _countsOnly: counts } = room
     this.#requests.cancel(room._subId)
-    room._subId = this.#requests.enqueue({ type: "sub", topics: [topic], keys, cursor, counts })
+    room._subId = this.#requests.enqueue({ type: "sub", topics: [room.topic], ...room._options })
   }
 
   #drop(topic, error) {
@@ -340,7 +353,6 @@ class Client extends Emitter {
     this.#requests.cancel(room?._subId)
     this.#observed.delete(topic)
     room?._close(error)
-    return room
   }
 
   /** Report a refusal that no call may be waiting for. */
@@ -407,7 +419,7 @@ class Client extends Emitter {
     const error = this.#judge(refusal, room?._wasAccepted)
     if (!error.retrying) this.#drop(topic, error)
     if (error.retrying || error.target) room?._clear()
-    else room?._publishView()
+    else room?._publish()
     this._refuse(error, room)
   }
 
@@ -477,7 +489,7 @@ class Client extends Emitter {
   }
 
   #closed(refusal) {
-    for (const room of this.#observed.values()) room._unsync()
+    for (const room of this.#observed.values()) room._unsync?.()
     this.#disconnect(refusal)
   }
 
@@ -508,6 +520,8 @@ class Client extends Emitter {
   #receive(frame) {
     const room = this.#observed.get(frame.topic ?? frame.scope)
     if (frame.type === "message") return room?._message(frame)
+    if (frame.type === "group" || frame.type === "members") return this.#observed.get(groupTopic(frame.group))?._take(frame)
+    if (frame.type === "lag" && frame.step !== "snapshot") this.#isSlow = frame.step === "counts"
     // Until the latest `sub` of a room is accepted, its frames belong to an earlier one.
     if (this.#requests.has(room?._subId)) return
     switch (frame.type) {
@@ -522,7 +536,7 @@ class Client extends Emitter {
         room?._diff(frame)
         break
       case "count":
-        room?._count(frame)
+        room?._count(frame, this.#isSlow)
         break
       case "view":
         room?._view(frame)
@@ -555,6 +569,7 @@ class Client extends Emitter {
   #welcomed() {
     this.#closed()
     this.#doubt = undefined
+    this.#isSlow = false
     this.#requests.hold([AMEND], new Promise((resolve) => (this.#releaseAmends = resolve)))
     this.#restate()
     this.#refreshes.connect()
@@ -581,9 +596,9 @@ class Client extends Emitter {
   }
 
   #restateWatch(room) {
-    room._unsync()
+    room._unsync?.()
     this._sub(room)
-    room._messages.listen()
+    room._messages?.listen()
   }
 
   #restateRoom(topic, before) {

@@ -2,8 +2,10 @@ import type { ReactElement, ReactNode } from "react"
 
 import type {
   Client,
+  Count,
   Entry,
   GivenMeta,
+  Group,
   Json,
   MessageEvent,
   Meta,
@@ -15,7 +17,7 @@ import type {
   View,
 } from "./presence.js"
 
-/** A room or user. A hook skips one that has not loaded. */
+/** A room, group or user. A hook skips one that has not loaded. */
 export type Name = string | null | undefined | false
 
 /** The client's options. All but `url` and `token` are read only when it connects. */
@@ -73,6 +75,14 @@ export interface RoomState<M = Meta> {
 /** Join or watch a room. The device leaves shortly after the last hook with a meta has unmounted. */
 export function useRoom<M = Meta, G = M>(room: Name, options?: RoomOptions<M, G>): RoomState<M>
 
+export interface CountState<M = Meta> extends Omit<RoomState<M>, "users"> {
+  /** The size of the room, as certain as `view`. Undefined until it has loaded. */
+  readonly count: Count | undefined
+}
+
+/** Like `useRoom`, but with the room's size in place of its users, which it does not load. */
+export function useCount<M = Meta, G = M>(room: Name, options?: RoomOptions<M, G>): CountState<M>
+
 /** A room of `useRooms`. It stays the same object until that room changes. */
 export type WatchedRoom<M = Meta> = Pick<RoomState<M>, "users" | "view" | "error">
 
@@ -95,6 +105,22 @@ export interface StatusesState {
 /** Watch users. One hook for each row of a long list renders only the row that changes. */
 export function useStatuses(users: readonly Name[] | null | undefined, options?: PermitOption): StatusesState
 
+export interface GroupCountsState extends Pick<Group, "counts"> {
+  /** Why watching the group was refused. The hook tries again as `useRoom` does. */
+  readonly error: PresenceError | undefined
+}
+
+/** Watch how many members of a group have each status. One hook for each row of a long list is fine. */
+export function useGroupCounts(group: Name, options?: PermitOption): GroupCountsState
+
+export interface MembersState extends GroupCountsState, Pick<Group, "members" | "start" | "certain"> {}
+
+/**
+ * Watch a window of a group's members, online first: by default the first 50. While another window
+ * loads, the hook returns the last one, with its `start`.
+ */
+export function useMembers(group: Name, options?: PermitOption & { start?: number; size?: number }): MembersState
+
 export interface ActivityState {
   /** Why the activity was refused. */
   readonly error: PresenceError | undefined
@@ -113,10 +139,10 @@ export interface TypingState {
   readonly stop: () => void
 }
 
-/** Watch a room and its typists. */
+/** Follow a room's typists, without loading its users. */
 export function useTyping(room: Name, options?: PermitOption): TypingState
 
-/** Watch a room, and call the latest `handler` for each message with this event name. */
+/** Call the latest `handler` for each message with this event name, without loading the room's users. */
 export function useMessage<P = Json>(
   room: Name,
   event: string,

@@ -1,6 +1,6 @@
 // React hooks for the client in presence.js.
 //
-// Each mounted hook is a *holder* of rooms, users or an activity. The provider's hub derives
+// Each mounted hook is a *holder* of rooms, a group, users or an activity. The provider's hub derives
 // one desired state from all holders, and sends only the difference. Rendering reads from the hub
 // and changes nothing, so it is safe on a server and in a render that React discards.
 
@@ -18,8 +18,10 @@ import {
 import { OTHER_USER, claimsOf } from "./lib/credentials.js"
 import { relay } from "./lib/emitter.js"
 import { PresenceError, isTemporary, quietly } from "./lib/errors.js"
+import { Group, windowKey } from "./lib/group.js"
+import { Handle } from "./lib/handle.js"
 import { SteadyMeta, sortedText } from "./lib/metas.js"
-import { roomTopic, spelling, userOf, wrongName } from "./lib/names.js"
+import { groupOf, groupTopic, roomTopic, spelling, userOf, wrongName } from "./lib/names.js"
 import { Timers, now, resendMs } from "./lib/time.js"
 import { connect } from "./presence.js"
 
@@ -33,6 +35,7 @@ const ACTIVITIES = "activities"
 const LINK = "link"
 const NO_ROOM = { users: new Map(), view: { quality: "starting" } }
 const NO_TYPISTS = []
+const NO_WINDOW = { members: [], start: 0, counts: undefined, certain: false }
 
 /** Return whether an error is that of a limit, which passes when there is space. */
 const isOfLimit = (error) => error?.code === "too_many"
@@ -88,7 +91,7 @@ const shareSources = (holders) => {
   return changed
 }
 
-/** One room, on behalf of all its holders. */
+/** One room, on behalf of all its holders. It has entries only while one of them shows users. */
 class SharedRoom {
   #hub
   #topic
@@ -98,11 +101,15 @@ class SharedRoom {
   #isRetryDue
   /** {holder: the function that removes its handler from `room`} */
   #stops = new Map()
+  /** Each is set while a holder shows the users, or the count. */
+  #stopListing
+  #stopCounting
   room
-  users = NO_ROOM.users
+  count
   view = NO_ROOM.view
+  users = NO_ROOM.users
   error
-  /** Those three, in an object that stays the same until one of them changes. */
+  /** The users, their view and the error, in an object that stays the same until one of them changes. */
   state = NO_ROOM
 
   constructor(hub, topic) {
@@ -124,11 +131,10 @@ class SharedRoom {
     const isChanged = sortedText(meta) !== sortedText(this.#meta) || permit !== this.#permit
     const isRetry = this.error && (this.#isRetryDue || holders.some((holder) => !this.#stops.has(holder)))
     this.#isRetryDue = false
-    if (!this.room || isChanged || isRetry) {
-      this.#permit = permit
-      this.#observe(permit)
-      this.#settle(this.#declare(meta))
-    }
+    const isDue = !this.room || isChanged || isRetry
+    if (isDue) this.#open((this.#permit = permit))
+    this.#follow(holders)
+    if (isDue) this.#settle(this.#declare(meta))
     for (const holder of holders) {
       if (!this.#stops.has(holder)) this.#stops.set(holder, holder.attach?.(this.room))
     }
@@ -139,19 +145,39 @@ class SharedRoom {
     }
   }
 
-  #observe(permit) {
-    const room = this.#hub.client.observe(this.#topic, { permit, retry: true })
-    if (room._shared === this.room?._shared) return
+  #open(permit) {
+    const shared = this.#hub.client._room(this.#topic, { permit, retry: true })
+    if (shared === this.room?._shared) return
     // This is the first call, or the client has dropped the room after a refusal.
-    this.room = room
+    const room = (this.room = new Handle(shared, true))
     this.#stops.clear()
-    room.onSync(() => this.#update({ users: room.who() }))
-    room.onView(() => this.#update())
-    room.onRefused(relay((error) => this.#update({ error })))
+    this.#stopListing = this.#stopCounting = undefined
+    room.onView(() => this.#update({ view: room.view }))
+    room.onRefused(relay((error) => this.#update({ error, view: room.view, count: this.count && room.count })))
     room._shared._on("accepted")((action) => {
       if (this.error?.retrying && this.error.action === action) this.#update({ error: undefined })
     })
-    if (room.synced) this.#update({ users: room.who() })
+    if (room.synced) this.#update({ view: room.view })
+  }
+
+  /** Subscribe to the entries, or only to the count, which also tells whether the room may be watched. */
+  #follow(holders) {
+    const { room } = this
+    const [lists, counts] = ["lists", "counts"].map((need) => holders.some((holder) => holder[need]))
+    const list = () => this.#update({ users: room.who(), view: room.view })
+    const count = () => this.#update({ count: room.count })
+    const [beginsList, beginsCount] = [lists && !this.#stopListing, counts && !this.#stopCounting]
+    if (!lists && this.#stopListing) {
+      this.#stopListing = void this.#stopListing()
+      this.#update({ users: NO_ROOM.users })
+    }
+    if (!counts) this.count = this.#stopCounting = void this.#stopCounting?.()
+    room._use.lists = lists
+    room._shared._follow()
+    if (beginsList) this.#stopListing = room.onSync(list)
+    if (beginsCount) this.#stopCounting = room.onCount(count)
+    if (beginsList && room.synced) list()
+    if (beginsCount) count()
   }
 
   /** Send the keys that the holders have changed, and keep those that `patch` has set. */
@@ -159,13 +185,22 @@ class SharedRoom {
     const { room } = this
     const before = (room.meta && this.#meta) ?? {}
     this.#meta = meta
-    if (!meta && room.meta) this.#hub.noteSpace()
-    if (!meta) return room.meta && room.unset()
+    const left = meta ? room._join() : room._unjoin()
+    if (left) this.#hub.noteSpace()
+    if (!meta && !room.meta) return left
+    // Without a meta of the holders, the application has joined too, and keeps its keys.
     const next = { ...room.meta }
     for (const key of Object.keys({ ...before, ...meta })) {
-      if (this.error || sortedText(meta[key]) !== sortedText(before[key])) next[key] = meta[key]
+      if (this.error || sortedText(meta?.[key]) !== sortedText(before[key])) next[key] = meta?.[key]
+      if (next[key] === undefined) delete next[key]
     }
-    return sortedText(next) === sortedText(room.meta) || room.set(next)
+    return sortedText(next) === sortedText(room.meta) || room._shared.set(next)
+  }
+
+  close() {
+    // A room that was refused took no space.
+    if (this.room._shared._wasAccepted) this.#hub.noteSpace()
+    quietly(Promise.all([this.#declare(), this.room.close()]))
   }
 
   /** Show the outcome of a request. An error stays until a retry has succeeded. */
@@ -186,12 +221,98 @@ class SharedRoom {
     }
   }
 
-  #update(fields) {
+  #update({ view = this.view, ...fields }) {
     Object.assign(this, fields)
-    if (sortedText(this.room.view) !== sortedText(this.view)) this.view = this.room.view
-    const state = { users: this.users, view: this.view, error: this.error }
+    if (sortedText(view) !== sortedText(this.view)) this.view = view
+    // A view that has come with a count says nothing of the users.
+    const isListed = this.users !== NO_ROOM.users || (this.#stopListing && !this.room.count)
+    const state = { users: this.users, view: isListed ? this.view : NO_ROOM.view, error: this.error }
     if (!isSame(state, this.state)) this.state = state
     this.#hub.notify(this.#topic)
+  }
+}
+
+/** One group, on behalf of all its holders. Each has a handle, and its window as `data`. */
+class SharedGroup {
+  #hub
+  #topic
+  #group
+  #permit
+  #isRetryDue
+  /** {holder: its handle} */
+  #handles = new Map()
+  /** {holder: what it shows}. It changes only with an event, so that a quick reconnect makes nothing blink. */
+  states = new WeakMap()
+  /** {holder: why its window was refused} */
+  errors = new WeakMap()
+  /** For the first render of a further holder. */
+  counts
+  error
+
+  constructor(hub, topic) {
+    this.#hub = hub
+    this.#topic = topic
+  }
+
+  retry = () => {
+    this.#isRetryDue = true
+    this.#hub.syncSoon(this.#topic)
+  }
+
+  sync(holders) {
+    const permit = holders.findLast(({ source }) => source)?.source ?? this.#permit
+    const isRetry = this.error && (this.#isRetryDue || holders.some((holder) => !this.#handles.has(holder)))
+    this.#isRetryDue = false
+    if (!this.#group || permit !== this.#permit || isRetry) this.#open((this.#permit = permit))
+    // Make space for windows first, but keep the subscription.
+    const gone = [...this.#handles].filter(([holder]) => !holders.includes(holder))
+    for (const [, handle] of gone) handle.move()
+    for (const holder of holders) this.#show(holder)
+    for (const [holder, handle] of gone) if (this.#handles.delete(holder)) handle.close()
+    this.#hub.notify(this.#topic)
+  }
+
+  #open(permit) {
+    const group = this.#hub.client._group(groupOf(this.#topic), { permit, retry: true })
+    if (group === this.#group) return
+    // This is the first call, or the client has dropped the group after a refusal.
+    this.#group = group
+    this.#handles.clear()
+    const onRefused = (error) => {
+      this.error = error
+      this.#hub.notify(this.#topic)
+    }
+    group._on("refused")(relay(onRefused))
+  }
+
+  #show(holder) {
+    let handle = this.#handles.get(holder)
+    try {
+      const key = windowKey(holder.data)
+      if (handle) handle.move(holder.data)
+      else handle = this.#add(holder, key)
+      this.errors.delete(holder)
+    } catch (error) {
+      if (!handle) this.#add(holder, windowKey())
+      if (error.message !== this.errors.get(holder)?.message) this.errors.set(holder, error)
+    }
+  }
+
+  #add(holder, key) {
+    const handle = new Group(this.#group, key)
+    this.#handles.set(holder, handle)
+    handle.onChange(({ members, start, counts, certain }) => {
+      if (counts && !this.#group._ended) this.error = undefined
+      if (sortedText(counts) !== sortedText(this.counts)) this.counts = counts
+      this.states.set(holder, { members, start, counts: this.counts, certain })
+      this.#hub.tell([holder])
+    })
+    return handle
+  }
+
+  close() {
+    if (this.#group._wasAccepted) this.#hub.noteSpace()
+    for (const handle of this.#handles.values()) handle.close()
   }
 }
 
@@ -350,6 +471,7 @@ class Hub {
   #changed = new Set()
   /** The next attempt for what a limit has kept out: {at, timer}. */
   #space
+  /** The rooms and groups, by topic. */
   rooms = new Map()
   watch
   activities
@@ -465,7 +587,8 @@ class Hub {
       if (topic === USERS) (this.watch ??= new SharedWatch(this)).sync(holders)
       else if (topic === ACTIVITIES) (this.activities ??= new SharedActivities(this)).sync(holders)
       else if (holders.length) {
-        if (!this.rooms.has(topic)) this.rooms.set(topic, new SharedRoom(this, topic))
+        const Shared = groupOf(topic) === undefined ? SharedRoom : SharedGroup
+        if (!this.rooms.has(topic)) this.rooms.set(topic, new Shared(this, topic))
         this.rooms.get(topic).sync(holders)
       } else this.#leave(topic)
     }
@@ -474,17 +597,14 @@ class Hub {
   /** Make space before anything new is asked for. A joined room stays, since others would see it go. */
   #leaveLingering() {
     for (const [topic, { room }] of this.rooms) {
-      if (room.meta || [...(this.#holders.get(topic) ?? [])].some(({ onChange }) => onChange)) continue
+      if (room?.meta || [...(this.#holders.get(topic) ?? [])].some(({ onChange }) => onChange)) continue
       this.#unsynced.delete(topic)
       this.#leave(topic)
     }
   }
 
   #leave(topic) {
-    const room = this.rooms.get(topic)?.room
-    // A room that was refused took no space.
-    if (room?.meta || room?._shared._wasAccepted) this.noteSpace()
-    room?.leave().catch(() => {})
+    this.rooms.get(topic)?.close()
     this.rooms.delete(topic)
   }
 
@@ -556,7 +676,7 @@ const useHolder = (hub, key, create, latest) => {
   useEffect(() => {
     holder.meta?.note(meta, snapshot)
     holder.handler = handler
-    if (sortedText(holder.data) !== sortedText(data)) hub.syncSoon(ACTIVITIES)
+    if (sortedText(holder.data) !== sortedText(data)) hub.syncSoon(holder.topic)
     holder.data = data
     // This syncs only the topics whose sources change, so an inline function costs little.
     if (holder.permit !== permit) hub.syncSoon(LINK)
@@ -565,13 +685,15 @@ const useHolder = (hub, key, create, latest) => {
   return snapshot
 }
 
-/** Like `useHolder`, for a room. Without a valid name it holds none, and `create` gets the error. */
-const useRoomHolder = (name, create, latest, key) => {
+/** Like `useHolder`, for a room or group. Without a valid name it holds none, and `create` gets the error. */
+const namedHolder = (kind, topicOf) => (name, create, latest, key) => {
   const hub = useHub()
-  const topic = typeof name === "string" ? roomTopic(name) : LINK
-  const holderOf = () => Object.assign(create(hub, topic, nameError("room", name)), { topic })
+  const topic = typeof name === "string" ? topicOf(name) : LINK
+  const holderOf = () => Object.assign(create(hub, topic, nameError(kind, name)), { topic })
   return useHolder(hub, JSON.stringify([topic, isWrong(name) && String(name), key]), holderOf, latest)
 }
+const useRoomHolder = namedHolder("room", roomTopic)
+const useGroupHolder = namedHolder("group", groupTopic)
 
 const linkHolder = (read) => () => ({ topic: LINK, read })
 
@@ -590,27 +712,32 @@ export const usePresence = () => {
   return useHolder(useHub(), LINK, linkHolder(read))
 }
 
-export const useRoom = (name, options) => {
+/** A hook that can join a room. `need` is what it shows of the room, which `pick` reads. */
+const joining = (hook, need, pick) => (name, options) => {
   const create = (hub, topic, wrong) => {
     const patch = async (fields) => {
       const room = await hub.room(topic)
       if (room?.meta) return room.patch(fields)
-      throw new PresenceError({ code: "not_joined", message: `not in the room ${name}: give useRoom a meta` })
+      throw new PresenceError({ code: "not_joined", message: `not in the room ${name}: give ${hook} a meta` })
     }
     const send = (...message) => quietly(hub.room(topic).then((room) => room?.send(...message) ?? false))
     const read = ({ rooms, error: ended }) => {
-      const { users, view, error = wrong ?? ended } = rooms.get(topic) ?? NO_ROOM
-      return { users, view, error, patch, send }
+      const shared = rooms.get(topic)
+      return { ...pick(shared), error: shared?.error ?? wrong ?? ended, patch, send }
     }
     const warn = (paths) =>
       console.warn(
-        `useRoom("${name}"): ${paths.join(", ")} changes in every render, and each update causes a render. ` +
+        `${hook}("${name}"): ${paths.join(", ")} changes in every render, and each update causes a render. ` +
           "It is now sent only with other changes. Keep the value in state, or set it with patch.",
       )
-    return { read, meta: new SteadyMeta(() => hub.syncSoon(topic), warn) }
+    return { read, [need]: true, meta: new SteadyMeta(() => hub.syncSoon(topic), warn) }
   }
   return useRoomHolder(name, create, options)
 }
+
+export const useRoom = joining("useRoom", "lists", (shared) => shared?.state ?? NO_ROOM)
+
+export const useCount = joining("useCount", "counts", (shared) => ({ count: shared?.count, view: shared?.view ?? NO_ROOM.view }))
 
 /** Return the names that have loaded, and a key that changes with them. */
 const listOf = (given) => {
@@ -627,7 +754,7 @@ export const useRooms = (given, options) => {
       const rooms = new Map(rows.map(([name, topic]) => [name, hub.rooms.get(topic)?.state ?? NO_ROOM]))
       return { rooms, error: wrong ?? hub.error ?? [...rooms.values()].find(({ error }) => error)?.error }
     }
-    return { topics: [...new Set([LINK, ...rows.map(([, topic]) => topic)])], read }
+    return { topics: [...new Set([LINK, ...rows.map(([, topic]) => topic)])], read, lists: true }
   }
   return useHolder(useHub(), key, create, options)
 }
@@ -650,6 +777,26 @@ export const useStatuses = (given, options) => {
     return { topic: USERS, users, read }
   }
   return useHolder(useHub(), key, create, options)
+}
+
+export const useGroupCounts = (name, options) => {
+  const create = (_hub, topic, wrong) => ({
+    read: ({ rooms, error }) => ({ counts: rooms.get(topic)?.counts, error: wrong ?? error ?? rooms.get(topic)?.error }),
+  })
+  return useGroupHolder(name, create, { permit: options?.permit })
+}
+
+export const useMembers = (name, options) => {
+  const { start = 0, size = 50, permit } = options ?? {}
+  const create = (_hub, topic, wrong) => {
+    const read = ({ rooms, error }) => {
+      const shared = rooms.get(topic)
+      return { ...(shared?.states.get(holder) ?? NO_WINDOW), error: wrong ?? error ?? shared?.error ?? shared?.errors.get(holder) }
+    }
+    const holder = { read }
+    return holder
+  }
+  return useGroupHolder(name, create, { permit, data: { start, size } })
 }
 
 export const useActivity = (name, data) => {

@@ -13,6 +13,8 @@ export class FakeGateway {
   readonly received: { type: string; [field: string]: unknown }[]
   /** An `as_of` among the fields makes any status uncertain. */
   setStatus(user: string, status: Status["status"], fields?: Partial<Status>): void
+  /** Declare the members of a group, as a list or with their keys. They have the statuses of `setStatus`. */
+  setGroup(group: string, members: readonly string[] | Record<string, string>): void
   /** Replace the members of a room. Each has one device, whose `ref` is the user's name. */
   setRoom(
     room: string,

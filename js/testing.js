@@ -11,6 +11,9 @@ export class FakeGateway {
   /** The frames that a subscriber gets: {user: its status}, and {topic: its view and snapshot}. */
   #statuses = new Map()
   #rooms = new Map()
+  /** {group: each user with her key}, and {group: every window that has been asked for}. */
+  #groups = new Map()
+  #windows = new Map()
   #own = { type: "own" }
   received = []
 
@@ -39,7 +42,13 @@ export class FakeGateway {
     const user = name.normalize()
     const as_of = status === "unreachable" ? Date.now() : undefined
     this.#statuses.set(user, { type: "status", user, status, as_of, ...fields })
-    this.#tell([this.#statuses.get(user)])
+    this.#tell([this.#statuses.get(user), ...[...this.#groups.keys()].flatMap(this.#groupFrames)])
+  }
+
+  setGroup(name, members) {
+    const group = name.normalize()
+    this.#groups.set(group, Array.isArray(members) ? members.map((user) => [user]) : Object.entries(members))
+    this.#tell(this.#groupFrames(group))
   }
 
   setRoom(name, metas, { unreachable = [], profiles } = {}) {
@@ -58,7 +67,7 @@ export class FakeGateway {
   }
 
   #receive = (frame, socket) => {
-    const { type, id, users = [], topics = [] } = frame
+    const { type, id, users = [], topics = [], groups = [], windows = [] } = frame
     const answer = (...frames) => this.#tell(frames, [socket])
     this.received.push(frame)
     if (id) answer({ type: "ok", id })
@@ -66,10 +75,12 @@ export class FakeGateway {
       this.#sockets.add(socket)
       const times = { server_ms: Date.now(), heartbeat_ms: DAY_MS, lease_ms: DAY_MS }
       const session = { session: "fake", gateway: "fake", user: this.#user }
-      answer({ type: "welcome", ...session, ...times, caps: ["messages", "own"] }, this.#own)
+      answer({ type: "welcome", ...session, ...times, caps: ["messages", "own", "groups"] }, this.#own)
     } else if (type === "sub") {
       answer(...users.map((user) => this.#statuses.get(user) ?? { type: "status", user, status: "offline" }))
       answer(...topics.flatMap((topic) => this.#rooms.get(topic) ?? roomFrames(topic, {}, [])))
+      if (windows.length) this.#windows.set(groups[0], new Set([...(this.#windows.get(groups[0]) ?? []), ...windows.map(String)]))
+      answer(...groups.flatMap(this.#groupFrames))
     } else if (type === "intent") {
       const isText = this.#own.status === "invisible" && frame.status === undefined
       this.setIntent(isText ? { ...this.#own, text: frame.text, emoji: frame.emoji } : frame)
@@ -77,13 +88,29 @@ export class FakeGateway {
     else if (type === "ping") answer({ type: "pong", t: frame.t })
   }
 
-  /** A client ignores the rooms and users that it does not watch, so all clients get all frames. */
+  #groupFrames = (group) => {
+    const statusOf = (user) => this.#statuses.get(user.normalize()) ?? { status: "offline" }
+    const keys = this.#groups.get(group) ?? []
+    const members = keys.map(([user, key]) => memberOf(user, key, statusOf(user))).sort(onlineFirst)
+    const certain = keys.every(([user]) => !statusOf(user).as_of && statusOf(user).status !== "unknown")
+    const counts = { type: "group", group, certain }
+    for (const { status } of members) counts[status] = (counts[status] ?? 0) + 1
+    const windows = [...(this.#windows.get(group) ?? [])].map((text) => text.split(",").map(Number))
+    return [counts, ...windows.map(([start, size]) => ({ type: "members", group, certain, start, size, members: members.slice(start, start + size) }))]
+  }
+
+  /** A client ignores what it does not watch, so all clients get all frames. */
   #tell(frames, sockets = this.#sockets) {
     for (const socket of sockets) {
       for (const frame of frames) queueMicrotask(() => socket.onmessage({ data: JSON.stringify(frame) }))
     }
   }
 }
+
+const rankOf = ({ status }) => ({ unreachable: 1, offline: 2, unknown: 2 })[status] ?? 0
+const keyOf = ({ user, key }) => (key || user).toLowerCase()
+const onlineFirst = (a, b) => rankOf(a) - rankOf(b) || (keyOf(a) < keyOf(b) ? -1 : 1)
+const memberOf = (user, key, { status, text, emoji }) => ({ user, status, key: key || undefined, ...(rankOf({ status }) < 2 && { text, emoji }) })
 
 const roomFrames = (topic, metas, unreachable, profiles) => {
   const device = { status: "online", device: "web", since: 1 }

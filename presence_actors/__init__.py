@@ -17,10 +17,14 @@ if TYPE_CHECKING:
         Ended,
         Event,
         EventStream,
+        Group,
+        GroupCounts,
+        GroupEvent,
         Interrupted,
         Join,
         Lagging,
         Leave,
+        Members,
         Message,
         PresenceClient,
         Refused,
@@ -35,7 +39,14 @@ if TYPE_CHECKING:
         connect,
     )
     from presence_actors.config import Knobs
-    from presence_actors.core.vocabulary import Entry, OwnIntent, Quality, UserStatus, profile_of
+    from presence_actors.core.vocabulary import (
+        Entry,
+        Member,
+        OwnIntent,
+        Quality,
+        UserStatus,
+        profile_of,
+    )
     from presence_actors.errors import (
         ConfigError,
         GatewayBusy,
@@ -61,6 +72,9 @@ __all__ = [
     "Event",
     "EventStream",
     "GatewayBusy",
+    "Group",
+    "GroupCounts",
+    "GroupEvent",
     "Interrupted",
     "Join",
     "Knobs",
@@ -68,6 +82,8 @@ __all__ = [
     "Leave",
     "LocalProtocolError",
     "LoggedOut",
+    "Member",
+    "Members",
     "Message",
     "OwnIntent",
     "PresenceClient",

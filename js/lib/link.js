@@ -20,7 +20,7 @@
 /** @typedef {{ silent: string[], as_of: number }} Doubt The gateway that was heard last, and when. */
 
 /**
- * A room or a watch.
+ * A room, a group or a watch.
  * @typedef {object} Shown
  * @property {() => void} [_mark] Applies `doubt` to what it stores. Fires no event.
  * @property {() => void} _hold Keeps the present doubt until the gateway has sent the state again.

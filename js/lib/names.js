@@ -1,10 +1,10 @@
-// The names of users and rooms, and their topics.
+// The names of users, rooms and groups, and their topics.
 
 import { wellFormed } from "./values.js"
 
 /**
  * Return what is wrong with a name that is no string.
- * @param {"user" | "room" | "home"} kind
+ * @param {"user" | "room" | "group" | "home"} kind
  * @param {unknown} name
  */
 export const wrongName = (kind, name) =>
@@ -19,7 +19,7 @@ export const wrongName = (kind, name) =>
 export const spelling = (name) => (typeof name === "string" ? wellFormed(name).normalize() : undefined)
 
 /**
- * @param {"user" | "room"} kind
+ * @param {"user" | "room" | "group"} kind
  * @param {unknown} name
  */
 const normalized = (kind, name) => {
@@ -34,11 +34,20 @@ export const userNames = (users) => [users].flat().map((user) => normalized("use
 /** @param {string} name */
 export const roomTopic = (name) => `room:${normalized("room", name).replace(/^room:/, "")}`
 
+/** @param {string} name */
+export const groupTopic = (name) => `group:${normalized("group", name)}`
+
+/**
+ * Return the group of a topic, or undefined for any other.
+ * @param {string} [topic]
+ */
+export const groupOf = (topic) => (topic?.startsWith("group:") ? topic.slice("group:".length) : undefined)
+
 /** @param {string} user */
 export const userTopic = (user) => `user:${user}`
 
 /**
- * Return the user of a topic, or undefined for a room.
+ * Return the user of a topic, or undefined for any other.
  * @param {string} [topic]
  */
 export const userOf = (topic) => (topic?.startsWith("user:") ? topic.slice("user:".length) : undefined)

@@ -1,7 +1,7 @@
 // Requests on their way to a gateway: their limits, their order and their answers.
 
 import { PresenceError, isTemporary, quietly } from "./errors.js"
-import { userOf } from "./names.js"
+import { groupOf, userOf } from "./names.js"
 import { now, resendMs } from "./time.js"
 import { textOf } from "./values.js"
 
@@ -14,11 +14,13 @@ import { textOf } from "./values.js"
  * @property {number} [at] When the user made this change. It is sent as an age.
  * @property {string} [topic]
  * @property {number} [since]
- * @property {string[]} [topics]
+ * @property {string[]} [topics] Rooms, or groups as `group:NAME`.
  * @property {string[]} [users]
  * @property {object} [keys]
+ * @property {number[][]} [windows]
  * @property {string} [cursor]
- * @property {boolean} [counts] A `sub` that gives this, even as false, gets a frame of its own.
+ * @property {boolean} [counts]
+ * @property {boolean} [isAlone] Whether a `sub` needs a frame of its own. It is not sent.
  */
 
 /**
@@ -47,6 +49,19 @@ export const AMEND = "amend"
 
 /** @param {Frame} frame */
 const laneOf = ({ type, topic, topics, users }) => (type === AMEND ? AMEND : users ? USERS : (topic ?? topics?.[0]))
+
+/**
+ * Give groups their own field, in which a gateway expects them.
+ * @param {Frame} frame
+ */
+const withGroups = (frame) =>
+  groupOf(frame.topics?.[0]) === undefined ? frame : { ...frame, topics: undefined, groups: frame.topics?.map(groupOf) }
+
+/**
+ * Return what the `sub`s in one frame must have in common.
+ * @param {Frame} frame
+ */
+const kindOf = ({ topics = [], counts }) => (groupOf(topics[0]) === undefined ? !!counts : "group")
 
 /**
  * Add the age of a request, so that an old one counts neither as recent nor as device activity.
@@ -96,7 +111,7 @@ export class Requests {
   #written = new Map()
   /** @type {Map<string | undefined, (Frame | { isOpen: boolean })[]>} Frames behind their gates. */
   #lanes = new Map()
-  /** The `sub`s of whole rooms in this turn of the event loop: their number, and those that wait. */
+  /** The `sub`s of whole rooms, or of counts, in this turn of the event loop: their number, and those that wait. */
   #subs = 0
   /** @type {Frame[]} */
   #batch = []
@@ -209,9 +224,9 @@ export class Requests {
   }
 
   /** @param {Frame} frame */
-  #write(frame) {
-    // A cursor, a range and `counts` would apply to all rooms of a frame.
-    const mayShare = frame.type === "sub" && frame.topics && (frame.cursor ?? frame.keys ?? frame.counts) === undefined
+  #write({ isAlone, ...frame }) {
+    // A cursor, a range and windows would apply to all topics of a frame.
+    const mayShare = frame.type === "sub" && frame.topics && !(isAlone || frame.cursor || frame.keys || frame.windows)
     if (mayShare && !this.#subs++) {
       Promise.resolve().then(() => {
         this.#subs = 0
@@ -225,15 +240,17 @@ export class Requests {
 
   /** One room fails a whole `sub`. Each room is then asked for again, to get its own answer. */
   #writeBatch() {
-    for (const part of inParts(this.#batch.splice(0).filter(({ id = 0 }) => this.has(id)))) {
+    const batch = this.#batch.splice(0).filter(({ id = 0 }) => this.has(id))
+    const kinds = [...new Set(batch.map(kindOf))]
+    for (const part of kinds.flatMap((kind) => inParts(batch.filter((frame) => kindOf(frame) === kind)))) {
       this.#once.set(++this.#ids, (answer) => {
         if (!answer) return
-        for (const { id = 0, topics } of part) {
-          if (!answer.code || isTemporary(answer)) this.answer(id, answer)
-          else this.send({ type: "sub", id, topics, counts: false })
+        for (const frame of part) {
+          if (!answer.code || isTemporary(answer)) this.answer(frame.id ?? 0, answer)
+          else this.send({ ...frame, isAlone: true })
         }
       })
-      this.#writeNow({ type: "sub", id: this.#ids, topics: part.flatMap(({ topics = [] }) => topics) })
+      this.#writeNow({ ...part[0], id: this.#ids, topics: part.flatMap(({ topics = [] }) => topics) })
     }
   }
 
@@ -242,7 +259,7 @@ export class Requests {
     const { id } = frame
     const isSettled = id && !this.#flights.has(id) && !this.#once.has(id)
     if (isSettled || !this.#client.isOpen()) return
-    const text = textOf(aged(frame))
+    const text = textOf(aged(withGroups(frame)))
     // A frame can grow after `checkFrame`: by its id, or when patches are merged.
     if (isOversized(text)) return void (id && queueMicrotask(() => this.answer(id, OVERSIZED)))
     if (id) this.#written.set(id, frame)

@@ -6,7 +6,9 @@ import { Messages, Typing } from "./messages.js"
 import { ByName } from "./names.js"
 import { isSame } from "./values.js"
 
+/** @typedef {import("../presence.js").Count} Count */
 /** @typedef {import("../presence.js").Entry} Entry */
+/** @typedef {import("./handle.js").RoomUse} RoomUse */
 /** @typedef {import("../presence.js").View} View */
 
 /**
@@ -22,15 +24,23 @@ import { isSame } from "./values.js"
 
 /** @type {View} */
 const COMPLETE = { quality: "complete" }
+const ENTRY_EVENTS = ["onJoin", "onUpdate", "onLeave", "onSync"]
 
 /** What all handles of one room share. */
 export class Room extends Emitter {
   #client
-  /** @type {import("../presence.js").Count | undefined} The last count from the gateway, while it sends counts instead of entries. */
+  /** @type {Count | undefined} The size of the whole room, while the entries do not give it. */
   #counted
-  /** @type {import("../presence.js").Count | undefined} */
-  #publishedCount
+  /** @type {Count | undefined} The size before the room began to start. Those who are missing may be on their way back. */
+  #floor
+  /** @type {Count | undefined} The size of the entries, until they change. */
+  #size
+  /** @type {{ count?: Count, total?: Count }} What the handlers got last. */
+  #publishedCounts = {}
+  /** Whether the entries that have loaded are those of a range. */
+  #isPart = false
   #wasSynced = false
+  #isClosed = false
   #viewReceived = false
   /** @type {Entry[][] | undefined} */
   #parts
@@ -44,14 +54,14 @@ export class Room extends Emitter {
   #unconfirmed = new Set()
   /** @type {Map<string, Entry>} */
   entries = new Map()
-  /** The handles that have handlers, and the one that was returned last. */
-  _listening = new Set()
-  /** @type {import("./handle.js").Handle | undefined} */
+  /** @type {Set<RoomUse>} One for each open handle. */
+  _uses = new Set()
+  /** @type {import("./handle.js").Handle | undefined} The last handle of the entries. */
   _latest
   /** Whether the application has taken a `ready` that is still to tell it of a refusal. */
   _isAwaited = false
-  /** @type {true | undefined} Whether only the count is watched. */
-  _countsOnly
+  /** @type {true | undefined} Whether the gateway is asked for counts: beside a range, or else in place of the entries. */
+  _counts
 
   /**
    * @param {any} client
@@ -70,7 +80,6 @@ export class Room extends Emitter {
   onLeave = this._on("leave")
   onSync = this._on("sync")
   onView = this._on("view")
-  onCount = this._on("count")
   onRefused = this._on("refused")
   /**
    * @param {string} event
@@ -102,10 +111,30 @@ export class Room extends Emitter {
     return { quality: "partial", ...(this.#held ?? doubt), unreachable: this.#view.unreachable }
   }
 
+  /** The options of its `sub`. */
+  get _options() {
+    return { keys: this.keys, cursor: this.cursor, counts: this._counts }
+  }
+
+  get _countsOnly() {
+    return this._counts && !this.keys
+  }
+
+  /** The size of what is observed, which may be a range. */
   get count() {
-    if (this.#counted || !this.#wasSynced) return this.#counted
-    const users = new Set([...this.entries.values()].map(({ key }) => key))
-    return { users: users.size, devices: this.entries.size }
+    return this.keys ? this.#sizeOfEntries : this.total
+  }
+
+  /** The size of the whole room. */
+  get total() {
+    const [count, floor] = [this.#counted, this.#floor]
+    if (!count) return this.#isPart ? undefined : this.#sizeOfEntries
+    return floor ? { users: Math.max(count.users, floor.users), devices: Math.max(count.devices, floor.devices) } : count
+  }
+
+  get #sizeOfEntries() {
+    if (!this.#wasSynced) return undefined
+    return (this.#size ??= { users: new Set([...this.entries.values()].map(({ key }) => key)).size, devices: this.entries.size })
   }
 
   who() {
@@ -138,21 +167,44 @@ export class Room extends Emitter {
   }
 
   /**
-   * Leave for one handle, whose `ready` is to fail.
+   * End the use of one handle, whose `ready` is to fail.
+   * @param {RoomUse} use
    * @param {(error: Error) => void} fail
    */
-  async _leave(fail) {
+  _release(use, fail) {
     const error = new PresenceError({ code: "left", message: "left" })
     fail(error)
-    this.#client._forget(this.topic, error)
-    if (this.meta) await this.unset()
+    this._uses.delete(use)
+    this.#client._release(this, error)
+  }
+
+  /** Subscribe to what the handles need together, if that has changed. */
+  _follow() {
+    if (this.#isClosed) return
+    const uses = [...this._uses]
+    // A count never loads the entries, but one that has handlers for them keeps them.
+    const keeps = (/** @type {RoomUse} */ { stops }) => this.#wasSynced && [...stops.values()].some((one) => ENTRY_EVENTS.includes(one))
+    const isListed = uses.some((use) => use.lists || keeps(use))
+    // The hooks' handle, which alone does both, cannot show a range.
+    const keys = uses.some((use) => use.lists && use.counts) ? undefined : uses.find((use) => use.range)?.range
+    const counts = !isListed || (keys && uses.some((use) => use.counts)) || undefined
+    if (this.ready && counts === this._counts && isSame(keys, this.keys)) return
+    if (counts || this._counts) this.#counted = this.total
+    this._counts = counts
+    if (!isListed) {
+      this.entries.clear()
+      this.#unconfirmed.clear()
+      this.#view = { ...this.#view, unreachable: undefined }
+      this.#wasSynced = false
+    }
+    this.#resubscribe(keys)
   }
 
   /**
    * Subscribe to a range of users from scratch, without the cursor of the previous range.
    * @param {import("../presence.js").KeyRange} [keys]
    */
-  _resubscribe(keys) {
+  #resubscribe(keys) {
     const before = this._resolve
     this.ready = new Promise((resolve, reject) => {
       this._resolve = resolve
@@ -173,6 +225,7 @@ export class Room extends Emitter {
    * @param {Error} error
    */
   _close(error) {
+    this.#isClosed = true
     this._reject?.(error)
     this._messages.close()
     this._unsync()
@@ -183,8 +236,9 @@ export class Room extends Emitter {
   /** Empty the room, because this client may not watch it, for now or for good. It must not look complete. */
   _clear() {
     this._unsync()
-    this.cursor = this.#counted = this.#held = undefined
+    this.cursor = this.#counted = this.#floor = this.#held = undefined
     this.#wasSynced = false
+    this.#publishedCounts = {}
     this.#change([...this.entries.values()], [])
     this._publishView()
   }
@@ -228,7 +282,7 @@ export class Room extends Emitter {
     this.#change(leaves, [...joins, ...updates], resumed)
     if (check) {
       const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
-      if (sum.toString(16) !== check) this._resubscribe(this.keys)
+      if (sum.toString(16) !== check) this.#resubscribe(this.keys)
       else this.#unconfirmed.clear()
     }
     if (changesView) this._publishView()
@@ -241,13 +295,14 @@ export class Room extends Emitter {
   }
 
   /**
-   * Apply a count. A slow reader gets counts too, but of the whole room instead of its range.
-   * @param {import("../presence.js").Count} frame
+   * Apply a count of the whole room. A slow reader gets counts in place of its entries.
+   * @param {Count} frame
+   * @param {boolean} isSlow
    */
-  _count({ users, devices }) {
-    if (!this.keys) this.#counted = { users, devices }
+  _count({ users, devices }, isSlow) {
+    if (this._counts || !this.keys) this.#counted = { users, devices }
     if (this._countsOnly) this.#noteSynced()
-    else {
+    else if (isSlow || !this._counts) {
       this.#doubtEntries()
       this._publishView()
     }
@@ -255,10 +310,12 @@ export class Room extends Emitter {
   }
 
   #publishCount() {
-    // Counting visits every entry, so do it only for a handler.
-    const before = this.#publishedCount
-    const count = (this.#publishedCount = this._handles("count") ? this.count : undefined)
-    if (count && !isSame(before, count)) this._fire("count", count)
+    for (const kind of /** @type {const} */ (["count", "total"])) {
+      // Counting visits every entry, so do it only for a handler.
+      const before = this.#publishedCounts[kind]
+      const count = (this.#publishedCounts[kind] = this._handles(kind) ? this[kind] : undefined)
+      if (count && !isSame(before, count)) this._fire(kind, count)
+    }
   }
 
   /** @param {import("../presence.js").MessageEvent<any> & { type: string, topic: string }} frame */
@@ -273,8 +330,11 @@ export class Room extends Emitter {
   _view(view) {
     this.#viewReceived = true
     this.#view = view
+    const floor = this.#floor
+    this.#floor = view.quality === "starting" && this._counts ? this.total : undefined
     if (view.quality === "starting" && !this.synced) this.#confirmOnly([])
     if (this.synced || view.quality !== "complete") this._publishView()
+    if (floor && this.synced) this.#publishCount()
   }
 
   // What the link calls.
@@ -307,6 +367,7 @@ export class Room extends Emitter {
   #change(leaves, entries, isWhole) {
     /** @type {[string, any][]} */
     const events = []
+    this.#size = undefined
     for (const { ref, reason = "" } of leaves) {
       const entry = this.entries.get(ref)
       this.#unconfirmed.delete(ref)
@@ -324,7 +385,8 @@ export class Room extends Emitter {
     if (events.length || (isWhole && !this.#wasSynced)) events.push(["sync", this])
     if (isWhole) {
       this.#wasSynced = true
-      this.#counted = undefined
+      this.#isPart = !!this.keys
+      if (!(this._counts && this.keys)) this.#counted = undefined
       this.#noteSynced()
     }
     for (const [kind, { user }] of events) {

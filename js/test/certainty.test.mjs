@@ -55,6 +55,8 @@ class Play {
     client.onRefused(() => {})
     this.table = client.observe("table", { permit: () => fetch(), retry: seed % 4 < 2 })
     this.hall = client.count("hall")
+    this.group = client.group("all")
+    this.group.onChange(() => this.hear("group:all"))
     this.watch = client.watch("ben")
     this.watch.onStatus(() => this.hear("user:ben"))
     for (const room of [this.table, this.hall]) {
@@ -85,6 +87,7 @@ class Play {
     return {
       "user:ben": status?.certain && status.status,
       [TABLE]: this.table.view.quality === "complete" && `${[...this.table.who().keys()].sort()}`,
+      "group:all": this.group.certain && `${this.group.counts.online} online`,
       "room:hall": this.hall.view.quality === "complete" && `${this.hall.count?.users} users`,
     }
   }
@@ -297,7 +300,7 @@ class Play {
     if (this.world.line?.isSlow) this.moves.lag()
     await this.pass(150_000)
     assert.deepEqual([...this.open], [])
-    const members = this.world.isBenThere ? ["online", "ben,cho", "2 users"] : ["offline", "cho", "1 users"]
+    const members = this.world.isBenThere ? ["online", "ben,cho", "2 online", "2 users"] : ["offline", "cho", "1 online", "1 users"]
     assert.deepEqual(Object.values(this.claims()), members)
     assert.deepEqual(Object.keys(this.claims()).map((topic) => this.told.get(topic)), members)
     assert.equal(!!this.world.line.isSeated, !!this.table.meta)

@@ -115,12 +115,17 @@ test("only the users in a range are seen, and then those in another range", asyn
   const seen = () => [...hall.who().keys()].sort().join()
   for (const name of ["anna", "bea", "cleo"]) cluster.connect(name, two).join("hall")
   const reader = cluster.connect("reader", one)
+  const [total, counts] = [reader.count("hall"), []]
+  await until("all are counted", () => total.count?.users === 3)
+  total.onCount(({ users }) => counts.push(users))
   const hall = reader.observe("hall", { start: "b", end: "c" })
   await until("bea is there", () => seen() === "bea")
   cluster.connect("bob", two).join("hall")
   await until("bob is there, too", () => seen() === "bea,bob")
   reader.observe("hall", { start: "bo" })
   await until("the list was scrolled", () => seen() === "bob,cleo")
+  await until("the count beside it is of the whole room", () => counts.at(-1) === 4)
+  assert.deepEqual([Math.min(...counts) >= 3, hall.count.users], [true, 2])
 })
 
 test("a refused token ends the session", async () => {

@@ -10,7 +10,7 @@ import { StrictMode, createElement as h, useEffect } from "react"
 import { renderToString } from "react-dom/server"
 import WebSocket from "ws"
 
-import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "../react.js"
+import { PresenceProvider, useActivity, useCount, useGroupCounts, useMembers, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "../react.js"
 import { FakeGateway } from "../testing.js"
 import { Cluster, KEY, sign, signPermit } from "./cluster.mjs"
 import { told } from "./peer.mjs"
@@ -18,13 +18,15 @@ import { told } from "./peer.mjs"
 /** The client's warning, which each test of a refusal causes. */
 const REFUSAL = /^presence-actors: /
 
-let cluster, sockets, said, complaints
+let cluster, sockets, said, got, complaints
 
 class Tapped extends WebSocket {
   constructor(...given) {
     super(...given)
     sockets.push(this)
     this.said = said
+    const types = got
+    this.on("message", (text) => types.add(JSON.parse(text).type))
   }
 
   send(text) {
@@ -93,13 +95,36 @@ function Composer({ room }) {
   return h("p", { "data-testid": "typists" }, error?.code ?? typists.join(), h("input", { onInput: keystroke, onBlur: stop }))
 }
 
+function Size({ room, meta }) {
+  const { count, view } = useCount(room, { meta })
+  return h("p", { "data-testid": "size" }, `${view.quality}: ${count?.users}`)
+}
+
+function Badge({ group, id = group, permit }) {
+  const { counts, error } = useGroupCounts(group, { permit })
+  return h("p", { "data-testid": id }, error?.code ?? `${counts?.present}/${counts?.total}`)
+}
+
+function List({ group, id = "list", onRender, ...options }) {
+  const { members, start, certain, error } = useMembers(group, options)
+  const text = error?.code ?? `${start}: ${members.map(({ user }) => user)}${certain ? "" : "?"}`
+  onRender?.(text)
+  return h("p", { "data-testid": id }, text)
+}
+
+const declare = async (group, members) => {
+  const headers = { Authorization: `Bearer ${sign("backend", { scope: "presence:groups" })}`, "Content-Type": "application/json" }
+  const url = `${cluster.urls[0].replace("ws", "http")}/v1/groups/${group}/members`
+  assert.ok((await fetch(url, { method: "PUT", headers, body: JSON.stringify({ members }) })).ok)
+}
+
 before(async () => {
   cluster = await Cluster.start(KEY)
   globalThis.IS_REACT_ACT_ENVIRONMENT = true
 })
 
 beforeEach(() => {
-  ;[sockets, said] = [[], []]
+  ;[sockets, said, got] = [[], [], new Set()]
   complaints = ["error", "warn"].map((level) => mock.method(console, level, () => {}))
 })
 
@@ -221,6 +246,131 @@ test("of two components in a room, the first unmount causes no leave", async () 
   rerender(app([watcher]))
   await sees("+alice", '~alice online {"b":2}', "-alice left")
   await shows("2", "complete: ")
+})
+
+test("typing, messages and a count load no entries, and leave the app's own join alone", async () => {
+  const sees = await witness("big")
+  const bob = other("bob").join("big")
+  await sees("+bob")
+  let client
+  const Own = () => void ({ client } = usePresence())
+  const Listener = () => useMessage("big", "wave", () => {})
+  const { rerender } = render(app(h(Own)))
+  await eventually(() => assert.ok(client.connected))
+  const own = client.count("big")
+  await own.set({ own: 1 })
+  rerender(app(h(Own), h(Composer, { room: "big" }), h(Listener)))
+  await eventually(() => assert.ok(sent().includes("listen")))
+  await lingered()
+  bob.typing.keystroke()
+  await shows("typists", "bob")
+  rerender(app(h(Own), h(Size, { room: "big", meta: { hook: 2 } })))
+  await shows("size", "complete: 2")
+  await sees("+bob", "+alice", '~alice online {"hook":2,"own":1}')
+  rerender(app(h(Own)))
+  await sees("+bob", "+alice", '~alice online {"hook":2,"own":1}', '~alice online {"own":1}')
+  bob.leave()
+  await eventually(() => assert.equal(own.count.users, 1))
+  assert.deepEqual([own.meta, got.has("snap"), got.has("diff")], [{ own: 1 }, false, false])
+})
+
+test("the entries come and go with the hook that shows them, and the count beside it stays", async () => {
+  await other("bob").join("beside").ready
+  const [lists, sizes] = [new Set(), new Set()]
+  const Count = () => {
+    const { count, view } = useCount("beside", { meta: {} })
+    sizes.add(`${view.quality}: ${count?.users}`)
+  }
+  const list = h(Members, { room: "beside", onRender: ({ users, view }) => lists.add(`${view.quality}: ${users.size}`) })
+  const { rerender } = render(app(h(Count)))
+  await eventually(() => assert.ok(sizes.has("complete: 2")))
+  sizes.clear()
+  for (let round = 0; round < 2; round += 1) {
+    said.length = 0
+    rerender(app(h(Count), list))
+    await shows("beside", "complete: alice,bob")
+    rerender(app(h(Count)))
+    await eventually(() => assert.deepEqual(said.map(({ type, counts }) => [type, counts]), [["sub", undefined], ["sub", true]]))
+  }
+  assert.deepEqual([[...lists], [...sizes]], [["starting: 0", "complete: 2"], ["complete: 2"]])
+})
+
+test("a range of the app does not shorten the list of a hook, and holds once that has gone", async () => {
+  await Promise.all(["bob", "zoe"].map((user) => other(user).join("paged").ready))
+  let client
+  const Own = () => void ({ client } = usePresence())
+  const { rerender } = render(app(h(Own), h(Members, { room: "paged" })))
+  await shows("paged", "complete: bob,zoe")
+  const page = await client.observe("paged", { start: "z" }).ready
+  await shows("paged", "complete: bob,zoe")
+  rerender(app(h(Own)))
+  await eventually(() => assert.deepEqual([...page.who().keys()], ["zoe"]))
+})
+
+test("the fake gateway drives a member list and the counts of a group and a room", async () => {
+  const gateway = new FakeGateway()
+  gateway.setGroup("all", ["ann", "bob", "cho"])
+  gateway.setStatus("cho", "dnd")
+  gateway.setRoom("hall", { ann: {} })
+  render(h(PresenceProvider, gateway.options, h(Badge, { group: "all" }), h(List, { group: "all", size: 2 }), h(Size, { room: "hall" })))
+  await shows("list", "0: cho,ann")
+  await shows("size", "complete: 1")
+  gateway.setStatus("bob", "unreachable")
+  await shows("list", "0: cho,bob?")
+  gateway.setGroup("all", { cho: "Zoe", dan: "adam" })
+  gateway.setStatus("dan", "online")
+  await shows("list", "0: dan,cho")
+  await shows("all", "2/2")
+})
+
+test("a member list has the online first, and moves without a gap or a change of its neighbours", async () => {
+  await declare("crew", ["m1", "m2", "m3", "m4"])
+  const [moved, still] = [new Set(), new Set()]
+  const page = (start) => app(
+    h(Badge, { group: "crew" }),
+    h(List, { group: "crew", start, size: 2, onRender: (text) => moved.add(text) }),
+    h(List, { group: "crew", id: "whole", onRender: (text) => still.add(text) }),
+  )
+  const { rerender } = render(page(0))
+  await shows("list", "0: m1,m2")
+  other("m3")
+  await shows("crew", "1/4")
+  await shows("list", "0: m3,m1")
+  await shows("whole", "0: m3,m1,m2,m4")
+  for (const seen of [moved, still]) seen.clear()
+  rerender(page(2))
+  await shows("list", "2: m2,m4")
+  assert.deepEqual([[...moved], [...still]], [["0: m3,m1", "2: m2,m4"], ["0: m3,m1,m2,m4"]])
+  rerender(page(-1))
+  await shows("list", "bad_frame")
+  rerender(page(3))
+  await shows("list", "3: m4")
+  rerender(app())
+  await eventually(() => assert.deepEqual(said.at(-1), { type: "unsub", groups: ["crew"] }))
+})
+
+test("500 badges load in a few frames, and a forbidden one with its permit", async () => {
+  await declare("c499", ["m1"])
+  const token = sign("alice", { presence_groups: ["c*"] })
+  const badges = Array.from({ length: 500 }, (_, index) => h(Badge, { group: `c${index}`, key: index }))
+  const page = (permit) => appWith({ token }, h(Badge, { group: "secret", permit }), h(Badge, { group: 7, id: "number" }), badges)
+  const { rerender } = render(page())
+  await shows("c499", "0/1")
+  await shows("secret", "forbidden")
+  await shows("number", "bad_frame")
+  assert.equal(sent().length, 15)
+  rerender(page(() => signPermit("alice", { presence_groups: ["secret"] })))
+  await shows("secret", "0/0")
+})
+
+test("a fifth window on a group is an error of its hook, until another has gone", async () => {
+  await declare("five", ["m1", "m2"])
+  const lists = [1, 2, 3, 4, 5].map((size) => h(List, { group: "five", size, id: size, key: size }))
+  const { rerender } = render(app(lists))
+  await shows("5", "too_many")
+  await shows("1", "0: m1")
+  rerender(app(lists.slice(1)))
+  await shows("5", "0: m1,m2")
 })
 
 test("100 mounts and unmounts leave no subscription", async () => {

@@ -33,6 +33,16 @@ test("rooms share a frame, unless they differ in what they ask for, and keep the
   assert.deepEqual(brief(peer.said()), [...SINGLES, "sub ef", "sub g", "sub h", "sub ij", "unsub k", "sub lm"])
 })
 
+test("counts share frames too, but none with entries", async () => {
+  for (const name of "abcdef") peer.client.count(name)
+  observe("gh")
+  await settled()
+  const frames = peer.said().slice(4)
+  assert.deepEqual([brief(frames), frames.map(({ counts }) => counts)], [["sub ef", "sub gh"], [true, undefined]])
+  await peer.tell({ type: "err", code: "too_many", message: "no", id: frames[0].id })
+  assert.deepEqual(peer.said().map(({ id, ...rest }) => rest), ["room:e", "room:f"].map((one) => ({ type: "sub", topics: [one], counts: true })))
+})
+
 test("after a refusal of a shared frame, each room gets its own answer", async () => {
   const [allowed, closed] = observe("abcdef").slice(4)
   await settled()

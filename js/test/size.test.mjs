@@ -19,7 +19,7 @@ const codeOf = async (url, known) => {
 
 test("the client, and what the hooks add to it, stay small when minified and gzipped", async () => {
   const known = new Set()
-  for (const [name, bytesMax] of [["presence.js", 20_500], ["react.js", 4_800]]) {
+  for (const [name, bytesMax] of [["presence.js", 22_500], ["react.js", 5_800]]) {
     const bytes = gzipSync(await codeOf(new URL(`../${name}`, import.meta.url), known), { level: 9 }).length
     assert.ok(bytes < bytesMax, `${name}: ${bytes} bytes`)
   }

@@ -1,5 +1,5 @@
 // Checks the types of typical React code. Compiled, but never run.
-import { PresenceProvider, useActivity, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "presence-actors/react"
+import { PresenceProvider, useActivity, useCount, useGroupCounts, useMembers, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "presence-actors/react"
 
 export const App = ({ token }: { token?: string }) => (
   <PresenceProvider url="wss://one.example" token={token ?? (() => fetch("/token"))} activity>
@@ -36,6 +36,11 @@ export function Typed({ id, cursor }: { id?: string; cursor: Cursor }) {
   useRoom(null, { meta: cursor }).send("cursor", cursor)
   useRoom(id, { meta: { one: 1 } }).patch({ other: 2 })
   useStatuses([id])
+  useGroupCounts(id, { permit: "text" }).counts?.present.toFixed()
+  useMembers(id, { start: 50 }).members.map(({ user, key = user, status }) => key + status)
+  useCount(id, { meta: cursor }).count?.users.toFixed()
+  // @ts-expect-error a count has no users
+  void useCount(id).users
   useActivity("pointing", !!id && cursor)
   // @ts-expect-error an activity is an object
   useActivity("game", "chess")

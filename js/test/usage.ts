@@ -47,6 +47,10 @@ room.onMessage("cursor", ({ user, payload }) => console.log(user?.length, payloa
 const accepted: boolean = await room.send("cursor", { x: 1 }, { throttleMs: 50, echo: true })
 document.body.oninput = room.typing.keystroke
 room.typing.onChange((users) => console.log(users.join(), accepted))
+client.join("stadium", {}, { counts: true }).close()
+client.group("all", { window: { size: 50 } }).onChange(({ counts, members, start }) => console.log(counts?.total, members[start]?.key))
+// @ts-expect-error a window has a size
+client.group("all").move({ start: 50 })
 client.count("stadium", { permit: "a permit" }).onCount(({ users }) => console.log(users + 1))
 connect("wss://one.example", { token: "a token", activity: true }).noteActivity()
 // @ts-expect-error a payload is JSON

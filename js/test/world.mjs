@@ -66,6 +66,7 @@ class Line {
     this.vouchedAt = sentAt
     if (event.type === "status") this.vouched.set(`user:${event.user}`, event.status)
     if (event.type === "count") this.vouched.set(event.topic, `${event.users} users`)
+    if (event.type === "group") this.vouched.set(`group:${event.group}`, `${event.online} online`)
     if (event.type === "snap" && event.last !== false) this.vouched.set(event.topic, event.whole)
     if (event.action === "watch") this.vouched.delete(event.target)
     this.socket.onmessage?.({ data: JSON.stringify(event) })
@@ -104,7 +105,7 @@ class Line {
     world.toldUseAt = world.time - idle_ms
   }
 
-  answer({ type, id, topic, topics = [], users = [], permit, counts, status, age_ms = 0 }) {
+  answer({ type, id, topic, topics = [], users = [], groups = [], permit, counts, status, age_ms = 0 }) {
     const { world } = this
     const refuse = (more) => this.tell({ type: "err", id, code: "forbidden", message: "no", ...more })
     if (world.limited > 0 && type !== "unset" && world.limited--) return refuse({ code: "rate_limited", retry_after_ms: 2_000 })
@@ -115,7 +116,7 @@ class Line {
     if (topic === TABLE && ["set", "unset"].includes(type)) this.isSeated = type === "set"
     if (status) world.toldUseAt = Math.max(world.toldUseAt, world.time - age_ms)
     this.tell({ type: "ok", id })
-    for (const one of [...topics, ...users.map((user) => `user:${user}`)]) {
+    for (const one of [...topics, ...users.map((user) => `user:${user}`), ...groups.map((group) => `group:${group}`)]) {
       this.subs.set(one, counts)
       this.show(one)
     }
@@ -125,6 +126,7 @@ class Line {
   show(topic) {
     const members = this.world.isBenThere ? ["ben", "cho"] : ["cho"]
     if (topic === "user:ben") return this.tell({ type: "status", user: "ben", status: this.world.isBenThere ? "online" : "offline" })
+    if (topic === "group:all") return this.tell({ type: "group", group: "all", online: members.length, certain: true })
     if (this.subs.get(topic) || this.isSlow) return this.tell({ type: "count", topic, users: members.length, devices: members.length })
     this.tell({ type: "view", scope: topic, quality: "complete" })
     this.tell({ type: "snap", topic, state: members.map((name) => entry(name)), last: false })

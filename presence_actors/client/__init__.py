@@ -22,10 +22,13 @@ from presence_actors.client.events import (
     Ended,
     Event,
     EventStream,
+    GroupCounts,
+    GroupEvent,
     Interrupted,
     Join,
     Lagging,
     Leave,
+    Members,
     Message,
     Refused,
     RoomEvent,
@@ -35,6 +38,7 @@ from presence_actors.client.events import (
     Update,
     View,
 )
+from presence_actors.client.group import Group
 from presence_actors.client.room import Room, Watch
 
 __all__ = [
@@ -43,10 +47,14 @@ __all__ = [
     "Ended",
     "Event",
     "EventStream",
+    "Group",
+    "GroupCounts",
+    "GroupEvent",
     "Interrupted",
     "Join",
     "Lagging",
     "Leave",
+    "Members",
     "Message",
     "PresenceClient",
     "Refused",

@@ -35,6 +35,7 @@ __all__ = [
     "PermitRenewals",
     "PermitSource",
     "checked",
+    "group_of",
     "intent_of",
     "is_given",
     "string_of",
@@ -86,6 +87,14 @@ def user_of(user: str) -> str:
     """Return the canonical form of a user name. Raise `UsageError` if the name is invalid."""
     try:
         return identifier(string_of(user, "user"), what="user")
+    except FrameRefused as error:
+        raise UsageError(error.message) from error
+
+
+def group_of(name: str) -> str:
+    """Return the canonical form of a group's name. Raise `UsageError` if the name is invalid."""
+    try:
+        return identifier(string_of(name, "group"), what="group")
     except FrameRefused as error:
         raise UsageError(error.message) from error
 

@@ -31,16 +31,17 @@ from msgspec import UNSET, UnsetType
 
 from presence_actors.client import client as asyncio_client
 from presence_actors.client import events as asyncio_events
+from presence_actors.client import group as asyncio_group
 from presence_actors.client import room as asyncio_room
 from presence_actors.client.arguments import PermitSource
-from presence_actors.client.events import Count, Event, RoomEvent, Status
+from presence_actors.client.events import Count, Event, GroupCounts, GroupEvent, RoomEvent, Status
 from presence_actors.config import Knobs
 from presence_actors.core.entries import Meta
 from presence_actors.core.session.interface import SessionView
-from presence_actors.core.vocabulary import Entry, OwnIntent, ViewFrame
+from presence_actors.core.vocabulary import Entry, Member, OwnIntent, ViewFrame
 from presence_actors.errors import UsageError
 
-__all__ = ["EventStream", "PresenceClient", "Room", "Watch", "connect"]
+__all__ = ["EventStream", "Group", "PresenceClient", "Room", "Watch", "connect"]
 
 E = TypeVar("E")
 T = TypeVar("T")
@@ -280,10 +281,56 @@ class Room:
         self._loop.run(self._room.replace(meta))
 
     def leave(self) -> None:
-        """Leave the room without a grace period, and stop watching it."""
+        """Leave the room without a grace period, whichever call has joined it, and `close`."""
         self._loop.run(self._room.leave())
 
+    def close(self) -> None:
+        """End this `Room`. The device leaves if it has joined only through this one."""
+        self._loop.run(self._room.close())
+
     def __iter__(self) -> Iterator[RoomEvent]:
+        return self.stream
+
+
+class Group:
+    """The counts of a group, and one window of its members; see `presence_actors.Group`."""
+
+    def __init__(self, loop: _Loop, group: asyncio_group.Group) -> None:
+        self._loop = loop
+        self._group = group
+        #: The group's name.
+        self.name = group.name
+        self.stream: EventStream[GroupEvent] = EventStream(loop, group.stream)
+
+    @property
+    def counts(self) -> GroupCounts:
+        """The number of members with each status."""
+        return self._loop.call(lambda: self._group.counts)
+
+    @property
+    def members(self) -> list[Member]:
+        """The window that has come last. Empty without one."""
+        return self._loop.call(lambda: self._group.members)
+
+    @property
+    def start(self) -> int:
+        """The place of the first of `members` in the group's list."""
+        return self._loop.call(lambda: self._group.start)
+
+    @property
+    def certain(self) -> bool:
+        """Whether both `counts` and `members` are certain."""
+        return self._loop.call(lambda: self._group.certain)
+
+    def move(self, start: int, size: int) -> None:
+        """Watch another window, and wait for it."""
+        self._loop.run(self._group.move(start, size))
+
+    def close(self) -> None:
+        """Stop watching. Other `Group`s of this name go on."""
+        self._loop.run(self._group.close())
+
+    def __iter__(self) -> Iterator[GroupEvent]:
         return self.stream
 
 
@@ -425,11 +472,12 @@ class PresenceClient:
         meta: Mapping[str, object] | None = None,
         *,
         status: str | None = None,
+        counts: bool | None = None,
         permit: str | Callable[[], str] | None = None,
     ) -> Room:
-        """Join and watch a room, and wait for its member list."""
-        loop = self._loop
-        joining = self._client.join(room, meta, status=status, permit=_source_of(permit))
+        """Join and watch a room, and wait for all its members, or with `counts` for its count."""
+        loop, source = self._loop, _source_of(permit)
+        joining = self._client.join(room, meta, status=status, counts=counts, permit=source)
         return Room(loop, loop.run(joining))
 
     def observe(
@@ -448,6 +496,18 @@ class PresenceClient:
         loop = self._loop
         observing = self._client.observe(room, keys=keys, counts=counts, permit=_source_of(permit))
         return Room(loop, loop.run(observing))
+
+    def group(
+        self,
+        name: str,
+        *,
+        window: tuple[int, int] | None = None,
+        permit: str | Callable[[], str] | None = None,
+    ) -> Group:
+        """Watch the counts of a group, and with ``window=(start, size)`` some of its members."""
+        loop = self._loop
+        opening = self._client.group(name, window=window, permit=_source_of(permit))
+        return Group(loop, loop.run(opening))
 
     def watch(
         self, users: Iterable[str], *, permit: str | Callable[[], str] | None = None

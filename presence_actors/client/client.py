@@ -23,6 +23,7 @@ from presence_actors.client.arguments import (
     PermitRenewals,
     PermitSource,
     checked,
+    group_of,
     intent_of,
     text_of,
     topic_of,
@@ -36,10 +37,12 @@ from presence_actors.client.events import (
     Ended,
     Event,
     EventStream,
+    GroupCounts,
     Interrupted,
     Join,
     Lagging,
     Leave,
+    Members,
     Message,
     Refused,
     Snapshot,
@@ -49,7 +52,9 @@ from presence_actors.client.events import (
     View,
     translate,
 )
+from presence_actors.client.group import Group, GroupUses
 from presence_actors.client.room import Room, Watch
+from presence_actors.client.room_uses import RoomUses
 from presence_actors.config import Knobs
 from presence_actors.core.contract import DeadlineReached, Rng
 from presence_actors.core.grants import Action
@@ -77,6 +82,7 @@ from presence_actors.core.session.interface import (
 )
 from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, in_parts
 from presence_actors.core.vocabulary import (
+    GROUP,
     Activity,
     Amend,
     Bye,
@@ -96,6 +102,7 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
     UserStatus,
+    Window,
 )
 from presence_actors.errors import (
     GatewayBusy,
@@ -243,7 +250,10 @@ class PresenceClient:
         self._request_ids = map(RequestId, itertools.count(1))
         #: Futures, each with the condition that resolves it. Checked after every event.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
-        self._rooms: dict[str, Room] = {}
+        self._rooms = RoomUses(self.machine)
+        self._groups = GroupUses(
+            self, self._post, lambda holds, what: self._until(holds, request_timeout_s, what)
+        )
         self._watches: list[Watch] = []
         #: The open watches that have each user.
         self._watches_of: dict[str, list[Watch]] = {}
@@ -391,9 +401,12 @@ class PresenceClient:
         meta: Mapping[str, object] | None = None,
         *,
         status: str | None = None,
+        counts: bool | None = None,
         permit: PermitSource | None = None,
     ) -> Room:
-        """Join and watch a room, and wait for its member list.
+        """Join and watch a room, and wait for all its members, or with `counts` only for its count.
+
+        By default, `counts` is true only for a room of which nothing but the count is watched.
 
         `permit` opens the room if the token does not. A function, plain or async, is called again
         before its permit expires, and if a gateway refuses that permit after a reconnect. If such
@@ -407,15 +420,18 @@ class PresenceClient:
         await self._offer(permit, [topic])
         was_joined = self.machine.meta(topic) is not None
         await self.ask(Set(topic=topic, meta=dict(meta or {}), status=status))
-        was_watched, counts = topic in self._rooms, bool(self.machine.wants_counts(topic))
+        members, counted = (self._rooms.loaded(topic, counts=kind) for kind in (False, True))
+        counts = bool(counted and not members) if counts is None else counts
+        before = counted if counts else members
         try:
-            keys = self._rooms[topic].keys if was_watched else None
-            joined = await self._watched_room(topic, keys, counts=counts)
+            joined = await self._watched_room(topic, before.keys if before else None, counts=counts)
         except BaseException:
             # The caller sees the join fail, so the device must not stay visible in the room.
             if not was_joined:
                 self._post(Unset(topic=topic))
             raise
+        for one in self._rooms.of(topic):
+            one.joins = one is joined or (one.joins and was_joined)
         # The client's own entry travels separately and may arrive just after the first snapshot. An
         # invisible user's entry never arrives, so the wait is short.
         with contextlib.suppress(Unavailable):
@@ -424,7 +440,7 @@ class PresenceClient:
                 _OWN_ENTRY_S,
                 "the client's entry",
             )
-        if not was_watched:
+        if before is None:
             joined.stream.clear()
         return joined
 
@@ -440,21 +456,46 @@ class PresenceClient:
 
         ``keys=(start, end)`` limits the room to users with ``start <= name < end``. To change the
         range, call this again: users outside the new range leave with an empty reason.
-        With `counts`, the room has no members, only `count` and its events; a later `join` keeps
-        it so. `permit` is as for `join`.
+        With `counts`, it loads no members, only the whole room's `count` and its events; a later
+        `join` keeps it so. `permit` is as for `join`.
 
         Raises:
-            UsageError: `counts` is given with `keys`, or for a room whose members are watched.
+            UsageError: `counts` is given with `keys`.
         """
-        key_range = keys and KeyRange(start=keys[0], end=keys[1])
         topic = topic_of(room)
-        await self._offer(permit, [topic])
-        if counts and (keys or self.machine.wants_counts(topic) is False):
+        if counts and keys:
             raise UsageError(
-                f"{topic}: a client watches either the members of a room or only its counts",
-                remedy="read room.count, or leave the room first and give no keys",
+                f"{topic}: counts are of the whole room, and keys name a part",
+                remedy="make one call for each",
             )
+        key_range = keys and KeyRange(start=keys[0], end=keys[1])
+        checked(Sub(topics=[topic], keys=key_range))
+        await self._offer(permit, [topic])
         return await self._watched_room(topic, key_range, counts=counts)
+
+    async def group(
+        self,
+        name: str,
+        *,
+        window: tuple[int, int] | None = None,
+        permit: PermitSource | None = None,
+    ) -> Group:
+        """Watch a group, and wait for its counts.
+
+        ``window=(start, size)`` adds that part of its members, who are listed online first. Each
+        call returns a `Group` of its own. `permit` is as for `join`.
+
+        Raises:
+            UsageError: The name or the window is invalid, or the group is forbidden.
+            Unavailable: The group did not load in time.
+        """
+        name = group_of(name)
+        try:
+            wanted = None if window is None else Window(*window)
+        except TypeError:
+            raise UsageError(f"window = {window!r:.40}: give (start, size)") from None
+        await self._offer(permit, [GROUP + name])
+        return await self._groups.open(name, wanted)
 
     async def watch(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Watch:
         """Watch users, independent of rooms, and wait for the status of each.
@@ -684,15 +725,21 @@ class PresenceClient:
         self._wake_waiters()
         await self._ask_together(self._release(watch, names))
 
-    async def forget(self, held: Room | Watch) -> None:
-        """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
+    async def unlisten(self, topic: str) -> None:
+        """Stop listening in a room, unless another `Room` of it listens."""
+        if not any(room.listens for room in self._rooms.of(topic)):
+            await self.ask(Unlisten(topic=topic))
+
+    async def forget(self, held: Room | Watch, *, leaves: bool = False) -> None:
+        """Close the stream of a room or watch, and drop what nothing else needs.
+
+        With `leaves`, the device leaves the room even if another `Room` has joined it.
+        """
         held.stream.close()
         messages: list[ClientMessage] = []
         if isinstance(held, Room):
-            if self._rooms.get(held.topic) is held:
-                del self._rooms[held.topic]
-                messages += [Unlisten(topic=held.topic), Unsub(topics=[held.topic])]
-            if held.meta is not None:
+            messages = self._rooms.remove(held)
+            if leaves and held.meta is not None and Unset(topic=held.topic) not in messages:
                 messages.append(Unset(topic=held.topic))
         elif held in self._watches:
             self._watches.remove(held)
@@ -720,23 +767,37 @@ class PresenceClient:
             self._host.post(AppAsked(request=RequestId(0), message=message))
 
     async def _watched_room(self, topic: str, keys: KeyRange | None, *, counts: bool) -> Room:
-        room, machine = self._rooms.get(topic), self.machine
-        if room is not None and room.keys == keys and machine.wants_counts(topic) == counts:
+        rooms = self._rooms
+        room = rooms.loaded(topic, counts=counts)
+        if room is None:
+            rooms.add(room := Room(self, topic, counts=counts))
+        elif room.keys == keys:
             return room
-        if keys or counts or machine.wants_counts(topic) is not None:
-            await self.ask(Sub(topics=[topic], keys=keys, counts=counts))
-        else:
-            await self._room_subs.run(self._subscribe_rooms, [topic])
-        await self._until(
-            lambda: machine.count(topic) is not None if counts else machine.is_synced(topic),
-            self._request_timeout_s,
-            f"the {'count' if counts else 'snapshot'} of {topic}",
-        )
-        self._rooms.setdefault(topic, Room(self, topic)).keys = keys
-        return self._rooms[topic]
+        room.keys = keys
+        try:
+            if not (rooms.is_current(topic) and any(one.is_open for one in rooms.of(topic))):
+                await self._room_subs.run(self._subscribe_rooms, [topic], key=(counts, keys))
+            await self._until(
+                lambda: rooms.has_state(room),
+                self._request_timeout_s,
+                f"the {'count' if counts else 'snapshot'} of {topic}",
+            )
+        except BaseException:
+            if not room.is_open:
+                self._post(*rooms.remove(room))
+            raise
+        first = rooms.loaded(topic, counts=counts)
+        if first is None:
+            room.stream.clear()
+            room.is_open, room.told = True, room.count
+        elif first is not room:
+            # Another call has returned meanwhile.
+            first.keys = keys
+            self._post(*rooms.remove(room))
+        return first or room
 
     async def _subscribe_rooms(self, topics: list[str]) -> None:
-        await self.ask(Sub(topics=[*dict.fromkeys(topics)]))
+        await self._ask_together(self._rooms.subs(topics))
 
     def _refusal(self, error: Err, what: str) -> PresenceError:
         where = self.machine.inspect().url
@@ -815,12 +876,12 @@ class PresenceClient:
                 future.set_result(None)
 
     def _route(self, event: Event) -> None:
-        """Pass an event to the room or the watches that it concerns."""
+        """Pass an event to the rooms, groups or watches that it concerns."""
         match event:
             case Join() | Update() | Leave() | View() | Snapshot() | Count() | Message() | Typing():
-                room = self._rooms.get(event.topic)
-                if room is not None:
-                    room.stream.put(event)
+                self._rooms.route(event)
+            case GroupCounts() | Members():
+                self._groups.route(event)
             case Refused():
                 self._on_refused(event)
             case Lagging():
@@ -836,16 +897,17 @@ class PresenceClient:
                 assert_never(never)
 
     def _on_refused(self, refused: Refused) -> None:
-        room = self._rooms.get(refused.topic)
-        if room is None or not _is_read(room):
+        rooms = [room for room in self._rooms.of(refused.topic) if room.is_open]
+        if not any(map(_is_read, rooms or self._groups.of(refused.topic))):
             self._warn(refused.topic, refused.code, refused.message)
-        if room is not None:
+        self._groups.refuse(refused)
+        for room in rooms:
             room.stream.put(refused)
             # A client that may no longer join a room, or talk in it, may still watch it.
             if not refused.retrying and refused.action not in (Action.JOIN, Action.SAY, LISTEN):
-                del self._rooms[refused.topic]
+                room.joins = False
                 room.stream.close()
-                self._post(Unlisten(topic=refused.topic))
+                self._post(*self._rooms.remove(room))
         user = refused.topic.removeprefix(USER)
         if refused.topic.startswith(USER) and not refused.retrying:
             for watch in list(self._watches_of.get(user, ())):
@@ -868,7 +930,7 @@ class PresenceClient:
         error: PresenceError
         if view.session is not None:
             error = SessionLost(session=view.session, reason=reason)
-            held: list[Room | Watch] = [*self._rooms.values(), *self._watches]
+            held: list[Room | Group | Watch] = [*self._rooms, *self._groups, *self._watches]
             # A kick is the app's own act, and no mistake.
             is_meant = self._connector.logout or code == CloseCode.KICKED
             if not (is_meant or any(map(_is_read, held))):
@@ -899,14 +961,13 @@ class PresenceClient:
             stream.close(self._error)
         for intents in list(self._intent_streams):
             intents.close(self._error)
-        for room in self._rooms.values():
-            room.stream.close(self._error)
-        for watch in self._watches:
-            watch.stream.close(self._error)
+        held: list[Room | Group | Watch] = [*self._rooms, *self._groups, *self._watches]
+        for one in held:
+            one.stream.close(self._error)
 
 
-def _is_read(held: Room | Watch) -> bool:
-    """Return whether the application has ever asked a room or watch for an event."""
+def _is_read(held: Room | Group | Watch) -> bool:
+    """Return whether the application has ever asked a room, group or watch for an event."""
     return held.stream._was_read  # noqa: SLF001  # not for applications
 
 

@@ -17,12 +17,14 @@ from collections import deque
 from typing import Final, Generic, Self, TypeVar, assert_never
 
 import msgspec
-from msgspec.structs import astuple
+from msgspec.structs import asdict, astuple
 
+from presence_actors.core import vocabulary
 from presence_actors.core.entries import Activities
 from presence_actors.core.instants import WallMs
 from presence_actors.core.session.interface import (
     CountHappened,
+    GroupHappened,
     InterruptionHappened,
     JoinHappened,
     LagHappened,
@@ -38,7 +40,7 @@ from presence_actors.core.session.interface import (
     ViewHappened,
     WelcomeHappened,
 )
-from presence_actors.core.vocabulary import Entry, Quality, StatusFrame, UserStatus
+from presence_actors.core.vocabulary import Entry, Member, Quality, StatusFrame, UserStatus
 from presence_actors.errors import UsageError
 
 __all__ = [
@@ -48,10 +50,13 @@ __all__ = [
     "Ended",
     "Event",
     "EventStream",
+    "GroupCounts",
+    "GroupEvent",
     "Interrupted",
     "Join",
     "Lagging",
     "Leave",
+    "Members",
     "Message",
     "Refused",
     "RoomEvent",
@@ -132,11 +137,47 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class Count(msgspec.Struct, frozen=True):
-    """The number of users and devices in a room, while its entries are not available."""
+    """The number of users and devices in a room: with `counts`, or for a reader that is slow."""
 
     topic: str
     users: int
     devices: int
+
+
+class GroupCounts(msgspec.Struct, frozen=True, kw_only=True):
+    """The number of a group's members with each status. A hidden member counts as `offline`."""
+
+    group: str
+    online: int = 0
+    away: int = 0
+    dnd: int = 0
+    unreachable: int = 0
+    offline: int = 0
+    unknown: int = 0
+    #: False while a member's status is in doubt, or no gateway confirms the numbers.
+    certain: bool = False
+
+    @property
+    def present(self) -> int:
+        """`online`, `away` and `dnd` together."""
+        return self.online + self.away + self.dnd
+
+    @property
+    def total(self) -> int:
+        """The size of the group."""
+        return self.present + self.unreachable + self.offline + self.unknown
+
+
+class Members(msgspec.Struct, frozen=True, kw_only=True):
+    """A window of a group's list: present members first, then `unreachable` ones, then the rest."""
+
+    group: str
+    start: int
+    #: The size that was asked for. The list may end earlier.
+    size: int
+    members: list[Member]
+    #: As in `GroupCounts`.
+    certain: bool
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -232,7 +273,7 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """The gateway has refused a user in a list, or a room or user that was allowed before.
+    """The gateway has refused a user in a list, or a room, group or user that it had allowed.
 
     If a permission has ended, `action` names it: after `join` the device is out of the room, and
     after `watch` the client gets no more events of the topic. After `listen` only the room's
@@ -255,7 +296,8 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 RoomEvent = Join | Update | Leave | View | Snapshot | Count | Message | Typing | Refused
-Event = RoomEvent | Lagging | Status | Connected | Interrupted | Ended
+GroupEvent = GroupCounts | Members | Refused
+Event = RoomEvent | GroupEvent | Lagging | Status | Connected | Interrupted | Ended
 
 
 def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one case per event type
@@ -273,6 +315,9 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911, PLR0912  # one 
             return Snapshot(event.topic)
         case CountHappened():
             return Count(event.topic, event.users, event.devices)
+        case GroupHappened(part=part):
+            kind = Members if isinstance(part, vocabulary.Members) else GroupCounts
+            return kind(**asdict(part))
         case MessageCame(frame=frame):
             return Message(
                 frame.topic, frame.event, frame.payload, frame.user, frame.ref, frame.from_backend

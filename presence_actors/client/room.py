@@ -20,7 +20,6 @@ from presence_actors.core.vocabulary import (
     Patch,
     Set,
     Speak,
-    Unlisten,
     ViewFrame,
 )
 from presence_actors.errors import UsageError
@@ -73,8 +72,12 @@ class Session(Protocol):
         """Remove users from `watch`."""
         ...
 
-    async def forget(self, held: Room | Watch) -> None:
-        """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
+    async def forget(self, held: Room | Watch, *, leaves: bool = False) -> None:
+        """Close the stream of a room or watch, and drop what nothing else needs."""
+        ...
+
+    async def unlisten(self, topic: str) -> None:
+        """Stop listening in a room, unless another `Room` of it listens."""
         ...
 
 
@@ -84,15 +87,22 @@ class Room:
     Iterate over it to receive the changes since `join` or `observe` returned. The stream allows one
     reader, and ends when the room is left or the client closes. It continues across reconnects, and
     delivers only the net changes.
+
+    All calls for the members of a room return one `Room`, and all calls for its count another.
     """
 
-    def __init__(self, session: Session, topic: str) -> None:
+    def __init__(self, session: Session, topic: str, *, counts: bool = False) -> None:
         self._session = session
         #: The room's full name, such as ``room:lobby``.
         self.topic = topic
         #: The range of user names to watch, or None for all users.
         self.keys: KeyRange | None = None
+        #: Whether it needs only the room's count.
+        self.counts = counts
         self.stream: EventStream[RoomEvent] = EventStream(topic)
+        # For the client: what this use of the room needs, and the count that its reader got last.
+        self.is_open = self.joins = self.listens = False
+        self.told: Count | None = None
 
     def who(self, *, oldest_first: bool = False) -> dict[str, list[Entry]]:
         """Return the users in the room, with one entry per device.
@@ -122,7 +132,8 @@ class Room:
     @property
     def count(self) -> Count:
         """The number of users and devices. With `keys`, only those in the range count."""
-        size = self._session.machine.count(self.topic)
+        machine = self._session.machine
+        size = machine.size(self.topic) if self.keys else machine.count(self.topic)
         return Count(self.topic, size.users, size.devices) if size else Count(self.topic, 0, 0)
 
     @property
@@ -133,12 +144,14 @@ class Room:
     async def listen(self) -> None:
         """Add `Message` and `Typing` to the room's events, also after reconnects."""
         self._require_open()
+        self.listens = True
         await self._session.ask(Listen(topic=self.topic))
 
     async def unlisten(self) -> None:
         """Stop receiving messages and typing."""
         self._require_open()
-        await self._session.ask(Unlisten(topic=self.topic))
+        self.listens = False
+        await self._session.unlisten(self.topic)
 
     async def send(
         self, event: str, payload: object = None, *, echo: bool = False, throttle_ms: int = 0
@@ -190,14 +203,18 @@ class Room:
         await self._session.ask(Set(topic=self.topic, meta=dict(meta)))
 
     async def leave(self) -> None:
-        """Leave the room without a grace period, and stop watching it."""
+        """Leave the room without a grace period, whichever call has joined it, and `close`."""
+        await self._session.forget(self, leaves=True)
+
+    async def close(self) -> None:
+        """End this `Room`. The device leaves if it has joined only through this one."""
         await self._session.forget(self)
 
     def __aiter__(self) -> EventStream[RoomEvent]:
         return self.stream
 
     def _require_open(self) -> None:
-        if self._session.machine.wants_counts(self.topic) is None:
+        if self._session.machine.subscription(self.topic) is None:
             raise UsageError(
                 f"{self.topic} is no longer watched", remedy="call client.join() or observe() again"
             )

@@ -1944,7 +1944,7 @@ MUTANTS: Final = (
     Mutant(
         "stay certain while a link comes and goes",
         "presence_actors/core/session/certainty.py",
-        " and not (self.due_at and presence.has_untold)",
+        " and not is_owed",
         "",
         _CERTAINTY,
         "certain",

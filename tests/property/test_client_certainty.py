@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import (
     Count,
     Err,
     ErrorCode,
+    GroupCounts,
     Hello,
     Intent,
     Listen,
@@ -36,7 +37,8 @@ from presence_actors.core.vocabulary import (
 from tests.unit.core.session.test_machine import welcome
 
 USERS, ROOMS, COUNTED = ["bob", "eve"], ["room:a", "room:b"], "room:counted"
-SUBJECTS = [*USERS, *ROOMS, COUNTED]
+GROUP = "team"
+SUBJECTS = [*USERS, *ROOMS, COUNTED, GROUP]
 #: Of `welcome`, and what `docs/protocol.md` derives from them.
 HEARTBEAT_MS, LEASE_MS, ANSWER_MS = 25_000, 60_000, 5_000
 CALLS = [
@@ -110,6 +112,8 @@ class World:
                 (self.told.discard if status.as_of else self.told.add)(status.user)
             case io.ViewHappened(topic=topic, quality=quality):
                 (self.told.add if quality == Quality.COMPLETE else self.told.discard)(topic)
+            case io.GroupHappened(part=part):
+                (self.told.add if part.certain else self.told.discard)(part.group)
             case io.SessionEnded():
                 self.has_ended = True
 
@@ -121,6 +125,7 @@ class World:
                 return [] if message.quiet else [Pong(t=message.t, server_ms=self.at)]
             case Sub():
                 frames = [StatusFrame(user=one, status=UserStatus.ONLINE) for one in message.users]
+                frames += [GroupCounts(group=one, certain=True) for one in message.groups]
                 for topic in message.topics:
                     views = [ViewFrame(scope=topic, quality=Quality.COMPLETE)]
                     frames += views * self.random.randrange(2)
@@ -132,6 +137,7 @@ class World:
     def certain(self) -> set[str]:
         users = {one for one in USERS if (frame := self.machine.status(one)) and not frame.as_of}
         views = map(self.machine.view, [*ROOMS, COUNTED])
+        users |= {GROUP} if (counts := self.machine.group(GROUP)) and counts.certain else set()
         return users | {one.scope for one in views if one.quality == Quality.COMPLETE}
 
     def _judge(self) -> None:
@@ -166,6 +172,8 @@ class World:
                 self.live = socket
             if isinstance(frame, Snap | Count | StatusFrame):
                 socket.vouched.add(getattr(frame, "user", None) or frame.topic)
+            if isinstance(frame, GroupCounts):
+                socket.vouched.add(frame.group)
             if isinstance(frame, Pong) and self.woke_at and frame.t >= self.woke_at:
                 self.woke_at = None
             self.post(io.ServerSent(frame, fallback=socket is not self.sockets[-1]))
@@ -235,6 +243,7 @@ def play(seed: int) -> World:
     world = World(seed)
     for sub in (Sub(users=USERS, topics=ROOMS), Sub(topics=[COUNTED], counts=True)):
         world.ask(sub)
+    world.ask(Sub(groups=[GROUP]))
     world.wait(1_000, is_calm=True)
     world.told, world.has_loaded = world.certain(), True
     assert world.told == {*SUBJECTS}

@@ -85,6 +85,31 @@ def test_a_count_that_returns_to_an_earlier_value_reaches_a_new_subscriber(world
     assert [event.users for _, event in other.told if isinstance(event, CountHappened)] == [2, 1]
 
 
+@pytest.mark.parametrize("keys", [None, KeyRange(end="b")])
+def test_after_a_restart_a_count_rises_at_once_and_falls_only_when_that_is_certain(
+    world: World, keys: KeyRange | None
+) -> None:
+    """Of three users, two return. Ten others log in, and then leave again."""
+    ann, _, gone = (arrive(world, name, [0, 1]) for name in ("ann", "bob", "cho"))
+    ann.ask(Sub(topics=[ROOM], counts=True, keys=keys))
+    world.run(2_000)
+    gone.vanish()
+    for name in list(world.processes):
+        world.kill(name, restart_after_ms=100)
+    world.run(15_000)
+    newcomers = [arrive(world, f"new{index}", [1]) for index in range(10)]
+    world.run(1_500)
+    assert (ann.machine.count(ROOM).users, ann.machine.view(ROOM).quality) == (12, "starting")
+    for one in newcomers:
+        one.ask(Bye())
+    world.run(3_000)
+    assert min(event.users for _, event in ann.told if isinstance(event, CountHappened)) == 3
+    assert ann.machine.count(ROOM).users == 3
+    world.run(70_000)
+    assert (ann.machine.count(ROOM).users, ann.machine.view(ROOM).quality) == (2, "complete")
+    assert [event.users for _, event in ann.told if isinstance(event, CountHappened)][-1] == 2
+
+
 @pytest.mark.slow
 def test_a_rate_limited_client_can_still_leave_a_room(world: World) -> None:
     """Otherwise the room would keep showing a user that has closed it."""

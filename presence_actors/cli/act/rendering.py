@@ -14,10 +14,12 @@ from presence_actors.client import (
     Count,
     Ended,
     Event,
+    GroupCounts,
     Interrupted,
     Join,
     Lagging,
     Leave,
+    Members,
     Message,
     Refused,
     Snapshot,
@@ -72,7 +74,7 @@ def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each k
             return clean(f"! too slow to read for {behind_ms} ms: {step}")
         case Refused(topic=topic, message=message):
             return clean(f"! {topic} is no longer granted: {message}")
-        case Snapshot() | Message() | Typing() | Ended():
+        case Snapshot() | Message() | Typing() | GroupCounts() | Members() | Ended():
             return None
 
 

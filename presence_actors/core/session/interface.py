@@ -16,6 +16,8 @@ from presence_actors.core.vocabulary import (
     Entry,
     Err,
     ErrorCode,
+    GroupCounts,
+    Members,
     MessageFrame,
     Ok,
     OwnIntent,
@@ -36,6 +38,7 @@ __all__ = [
     "ConnectionOpened",
     "CountHappened",
     "FetchPermit",
+    "GroupHappened",
     "InterruptionHappened",
     "JoinHappened",
     "LagHappened",
@@ -292,6 +295,12 @@ class CountHappened(msgspec.Struct, frozen=True, tag=True):
     devices: int
 
 
+class GroupHappened(msgspec.Struct, frozen=True, tag=True):
+    """The counts or a window of a group changed, or became more or less certain."""
+
+    part: GroupCounts | Members
+
+
 class LagHappened(msgspec.Struct, frozen=True, tag=True):
     """This client fell behind with reading. `step` names what the gateway sends next."""
 
@@ -336,7 +345,7 @@ LISTEN: Final = "listen"
 class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
     """The gateway has ended or refused what had been accepted, or a message without an id."""
 
-    #: The room or user. The client has dropped what was refused, unless it is `retrying`.
+    #: The room, group or user. The client has dropped what was refused, unless it is `retrying`.
     topic: str
     code: ErrorCode
     message: str
@@ -361,6 +370,7 @@ Presence = (
     | LeaveHappened
     | SnapshotCame
     | CountHappened
+    | GroupHappened
     | LagHappened
     | StatusHappened
     | ViewHappened

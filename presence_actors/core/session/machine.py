@@ -45,6 +45,7 @@ from presence_actors.core.session.connection import (
     ReconnectPolicy,
 )
 from presence_actors.core.session.credentials import Permits, ServerClock, TokenRefresh
+from presence_actors.core.session.groups import GROUP_ID_PREFIX, Groups
 from presence_actors.core.session.interface import (
     AppAsked,
     AppMoved,
@@ -89,10 +90,12 @@ from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,
     Goaway,
+    GroupCounts,
     Hello,
     Intent,
     Lag,
     Listen,
+    Members,
     MessageFrame,
     Ok,
     OwnIntent,
@@ -106,10 +109,13 @@ from presence_actors.core.vocabulary import (
     Speak,
     Statuses,
     StatusFrame,
+    Sub,
     Unlisten,
     Unset,
+    Unsub,
     ViewFrame,
     Welcome,
+    Window,
     typing_in,
 )
 from presence_actors.errors import InvariantBroken
@@ -180,6 +186,7 @@ class SessionMachine:
         self._permits = Permits(self._clock, knobs, rng, self._is_in_use)
         self._requests = Requests(status, self._presence, self._permits.is_awaited)
         self._messages = Messages(self._permits.is_awaited)
+        self._groups = Groups(self._permits.is_awaited)
         self._activities = DeviceActivities()
 
         self._phase = Phase.WAITING
@@ -193,7 +200,9 @@ class SessionMachine:
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
-        self._certainty = Certainty(self._presence, self._handshake, self._heartbeat, self._clock)
+        self._certainty = Certainty(
+            self._presence, self._groups, self._handshake, self._heartbeat, self._clock
+        )
         #: Whether the application itself has ended the session.
         self._is_closed = False
 
@@ -268,6 +277,7 @@ class SessionMachine:
                 self._token_refresh.due_at,
                 self._permits.deadline(),
                 self._activities.retry_at,
+                self._groups.retry_at,
             ]
             due = [self._heartbeat.deadline(), *filter(None, sends)]
         others = (self._retry_at, self._certainty.due_at, self._messages.deadline())
@@ -367,12 +377,23 @@ class SessionMachine:
         return self._presence.is_synced(topic)
 
     def count(self, topic: str) -> Count | None:
-        """Return the size of a watched room, if it is known."""
+        """Return the size of the whole of a watched room, if it is known."""
         return self._presence.count(topic)
 
-    def wants_counts(self, topic: str) -> bool | None:
-        """Return whether only the counts of a room are watched, or None if it is not watched."""
-        return self._presence.wants_counts(topic) if self._presence.watches(topic) else None
+    def size(self, topic: str) -> Count | None:
+        """Return the size of the entries of a watched room, which may be those of a range."""
+        return self._presence.size(topic)
+
+    def subscription(self, topic: str) -> Sub | None:
+        """Return what is asked for of a room, or None if it is not watched."""
+        presence = self._presence
+        if not presence.watches(topic):
+            return None
+        return Sub(topics=[topic], counts=presence.wants_counts(topic), keys=presence.keys(topic))
+
+    def group(self, name: str, window: Window | None = None) -> GroupCounts | Members | None:
+        """Return the counts of a watched group, or one of its windows, if that has loaded."""
+        return self._groups.part(name, window)
 
     def typists(self, topic: str) -> list[UserId]:
         """Return the other users that are typing in a room in which the session listens."""
@@ -470,6 +491,7 @@ class SessionMachine:
         events = self._follow_link(now)
         self._requests.note_disconnected()
         self._presence.note_disconnected()
+        self._groups.note_disconnected()
         self._activities.requeue()
         return [*events, *self._messages.note_disconnected()]
 
@@ -593,6 +615,7 @@ class SessionMachine:
             *self._messages.end(error.message),
             *self._permits.end(error.code, error.message),
             *self._activities.end(error),
+            *self._groups.end(error),
             *self._token_refresh.end(error),
             Tell(event=SessionEnded(code=code, reason=reason)),
         ]
@@ -642,8 +665,9 @@ class SessionMachine:
         return [*self._track_sent(effects, now), *self._advance_queues(now)]
 
     def _advance_queues(self, now: Now) -> list[SessionEffect]:
-        """Send what the messages and the activities have queued."""
+        """Send what the messages, the groups and the activities have queued."""
         effects = self._messages.advance(now.instant, is_ready=self._is_ready)
+        effects += self._groups.advance(now.instant, is_ready=self._is_ready)
         if self._phase is Phase.STANDING:
             effects += self._activities.advance(now.instant)
         return self._track_sent(effects, now)
@@ -653,7 +677,11 @@ class SessionMachine:
         return self._phase is Phase.STANDING and not self._requests.awaits_permits
 
     def _is_in_use(self, topic: str) -> bool:
-        return self._requests.is_in_use(topic) or self._messages.listens_in(topic)
+        return (
+            self._requests.is_in_use(topic)
+            or self._messages.listens_in(topic)
+            or self._groups.watches(topic)
+        )
 
     def _track_sent(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
         """Return `effects`, and postpone the next heartbeat if one of them sends a frame."""
@@ -685,6 +713,8 @@ class SessionMachine:
                 return self._on_pong(message, now)
             case MessageFrame():
                 return self._messages.take(message, now.instant)
+            case GroupCounts() | Members():
+                return self._groups.take_part(message)
             case OwnIntent():
                 return self._track_sent(self._requests.take_own(message), now)
             case frame:
@@ -748,6 +778,8 @@ class SessionMachine:
             return [*self._activities.answer(answer, now.instant), *self._advance_queues(now)]
         if isinstance(answer.id, str) and answer.id.startswith(ID_PREFIX):
             return self._messages.answer(answer, now.instant)
+        if isinstance(answer.id, str) and answer.id.startswith(GROUP_ID_PREFIX):
+            return [*self._groups.answer(answer, now.instant), *self._advance_queues(now)]
         if isinstance(answer.id, str):
             return [*self._permits.answer(answer, now.instant), *self._advance_permits(now)]
         effects, retry_ms = self._requests.answer(answer)
@@ -763,6 +795,7 @@ class SessionMachine:
             # After a sleep, this frame can overtake the timer that renews the permit.
             renewals = self._advance_permits(now) if self._permits.offers else []
             unheard = self._messages.lose_permission(error, error.topic)
+            unheard += self._groups.lose_permission(error, error.topic)
             return [*renewals, *unheard, *self._requests.lose_permission(error, error.topic)]
         is_established = self._phase is Phase.STANDING
         if error.code is ErrorCode.FORBIDDEN and is_established:
@@ -798,6 +831,8 @@ class SessionMachine:
             case Unlisten(topic=topic):
                 effects = self._messages.unlisten(asked.request, topic)
                 return [*effects, *self._advance_queues(now)]
+            case Sub(groups=[_, *_]) | Unsub(groups=[_, *_]) as change:
+                return [*self._groups.take(asked.request, change), *self._advance_queues(now)]
             case Activity() as activity:
                 return [*self._activities.take(asked.request, activity), *self._advance_queues(now)]
             case Speak() as speak:

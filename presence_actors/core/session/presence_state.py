@@ -77,11 +77,17 @@ class _RoomState:
     #: The entries of an incomplete snapshot, and the number of parts received.
     partial_snapshot: dict[str, Entry] = field(default_factory=dict)
     parts: int = 0
-    #: The subscription's options: only counts, or only a range of users.
+    #: The subscription's options: only counts, only a range of users, or both.
     counts: bool = False
     keys: KeyRange | None = None
-    #: The gateway's last count, until it sends entries again.
+    #: The gateway's last count of the whole room, unless entries have replaced it.
     count: Count | None = None
+    #: The count before the room began to start. Those who are missing may be on their way back.
+    floor: Count | None = None
+    #: The size of `entries`, until they change.
+    size: Count | None = None
+    #: Whether the gateway sends counts in place of the entries that were asked for.
+    is_thinned: bool = False
     #: Whether a snapshot or a resumed diff arrived on the current connection. Until then other
     #: diffs have no base.
     is_synced: bool = False
@@ -92,6 +98,19 @@ class _RoomState:
     pending_sub: int | None = None
     #: The refs of the entries for which only an earlier gateway has vouched.
     unconfirmed: set[str] = field(default_factory=set)
+
+    @property
+    def counts_only(self) -> bool:
+        return self.counts and self.keys is None
+
+    @property
+    def total(self) -> Count | None:
+        """The gateway's count, without a fall while the room is starting."""
+        count, floor = self.count, self.floor
+        if count is None or floor is None:
+            return count
+        users, devices = max(count.users, floor.users), max(count.devices, floor.devices)
+        return Count(topic=count.topic, users=users, devices=devices)
 
 
 class PresenceState:
@@ -107,6 +126,8 @@ class PresenceState:
         #: The marks of the current connection: for offline users, and for all while it is silent.
         self._doubt: WallMs | None = None
         self._lapse: _Lapse | None = None
+        #: Whether the current connection gets only counts, because it has read too slowly.
+        self._is_slow = False
         self._statuses_published: dict[str, StatusFrame] = {}
         #: The last view passed to the application. A missing one counts as complete.
         self._views_published: dict[str, ViewFrame] = {}
@@ -174,12 +195,19 @@ class PresenceState:
         return {} if room is None else dict(room.entries)
 
     def count(self, topic: str) -> Count | None:
-        """Return the size of a room from the gateway or else from its entries, if it is known."""
+        """Return the size of a whole room from the gateway or its entries, if it is known."""
         room = self._rooms.get(topic)
-        if room is None or room.count is not None or room.counts:
-            return None if room is None else room.count
-        users = {entry.key for entry in room.entries.values()}
-        return Count(topic=topic, users=len(users), devices=len(room.entries))
+        if room is None or room.count is not None or room.counts or room.keys:
+            return None if room is None else room.total
+        return self.size(topic)
+
+    def size(self, topic: str) -> Count | None:
+        """Return the size of the entries of a watched room, which may be those of a range."""
+        room = self._rooms.get(topic)
+        if room is not None and room.size is None:
+            users = {entry.key for entry in room.entries.values()}
+            room.size = Count(topic=topic, users=len(users), devices=len(room.entries))
+        return None if room is None else room.size
 
     def has_user(self, topic: str, user: str) -> bool:
         """Return whether a user has an entry in a watched room."""
@@ -201,7 +229,7 @@ class PresenceState:
     def view(self, topic: str) -> ViewFrame:
         """Return the view of a room. That of a watched one is complete by default."""
         view, room = self._views.get(topic) or _complete(topic), self._rooms.get(topic)
-        if room is None or (room.count is not None and not room.counts):
+        if room is None or room.is_thinned:
             # Nothing keeps its entries current: it was left or refused, or its reader is slow.
             view = msgspec.structs.replace(view, quality=Quality.PARTIAL)
         if room is not None and (lapse := room.lapse or self._lapse):
@@ -242,17 +270,20 @@ class PresenceState:
         Args:
             topics: The rooms, which must be watched already.
             request: The id of the `sub` on the current connection; None while disconnected.
-            counts: Whether to receive only counts.
+            counts: Whether to receive counts: beside a range, or else in place of the entries.
             keys: The range of users; None for all.
         """
         for topic in topics:
             room = self._rooms[topic]
-            if not room.is_synced or room.keys != keys:
-                room.pending_sub = request
-            room.counts = counts
-            if room.keys != keys:
+            if counts and not room.counts:
+                room.count = self.count(topic) if room.is_synced else room.count
+            if room.keys != keys or (counts and keys is None):
                 # The cursor is valid only for the old range. The new range needs a snapshot.
-                room.keys, room.cursor, room.is_synced = keys, None, False
+                room.cursor, room.is_synced = None, False
+            if not room.is_synced:
+                room.pending_sub = request
+            room.counts, room.keys = counts, keys
+            room.is_thinned = room.count is not None and not (room.is_synced or room.counts_only)
 
     def note_answer(self, topics: list[str], request: int) -> None:
         """Record that a `sub` was answered. Later frames for these rooms match its options."""
@@ -267,7 +298,7 @@ class PresenceState:
         return None if room is None or room.pending_sub is not None else room
 
     def wants_counts(self, topic: str) -> bool:
-        """Return whether only counts are requested for this room."""
+        """Return whether counts are requested for this room."""
         return self._rooms[topic].counts
 
     def keys(self, topic: str) -> KeyRange | None:
@@ -294,6 +325,7 @@ class PresenceState:
             room.pending_sub = None
         self._views_received.clear()
         self._doubt = self._lapse = None
+        self._is_slow = False
 
     def mark_stale(self, since: WallMs, gateway: str) -> None:
         """Mark all state as stale, because `gateway` has confirmed nothing after `since`."""
@@ -346,6 +378,7 @@ class PresenceState:
             case Count():
                 return self.take_count(message)
             case Lag(step=step, behind_ms=behind_ms):
+                self._is_slow = self._is_slow if step == "snapshot" else step == "counts"
                 return [LagHappened(step, behind_ms)]
             case StatusFrame():
                 return self.take_status(message)
@@ -408,12 +441,19 @@ class PresenceState:
         return diff.resumed and diff.cursor is not None and not (view and view.silent)
 
     def take_count(self, count: Count) -> list[Presence]:
-        """Return the event for a count, and mark the room's entries as not synced."""
-        room = self._room_for_frame(count.topic)
+        """Return the events for a count. Unless it goes with a range, it replaces the entries."""
+        topic, room = count.topic, self._room_for_frame(count.topic)
         if room is None:
             return []
-        room.is_synced, room.count = False, count
-        return [CountHappened(count.topic, count.users, count.devices), *self._confirm(count.topic)]
+        if topic not in self._views_received:
+            room.floor = None
+        room.count = count
+        if room.counts and room.keys and not self._is_slow:
+            return _count_events(room)
+        room.is_synced, room.is_thinned = False, not room.counts_only
+        gone = [*room.entries] if room.counts_only else []
+        leaves = [one for ref in gone for one in _removed(topic, room, ref, REASON_UNKNOWN)]
+        return [*leaves, *_count_events(room), *self._confirm(topic)]
 
     def fails_checksum(self, diff: Diff) -> bool:
         """Return whether the room fails the checksum of `diff`, which is already applied."""
@@ -445,15 +485,20 @@ class PresenceState:
             return []  # It was in flight when the subscription ended or changed.
         self._views_received.add(frame.scope)
         self._views[frame.scope] = frame
+        total = room.total
+        room.floor = total if frame.quality == Quality.STARTING and room.counts else None
+        counts = [] if room.total == total else _count_events(room)
         if frame.quality == Quality.STARTING and not room.is_synced:
             room.unconfirmed, room.lapse = {*room.entries}, None
         if room.lapse and frame.quality == Quality.COMPLETE:
-            return []  # It says nothing of the entries that we have.
+            return counts  # It says nothing of the entries that we have.
         view = self._with_unconfirmed(frame) if room.lapse else self.view(frame.scope)
-        return self._publish_view(frame.scope, view)
+        return [*counts, *self._publish_view(frame.scope, view)]
 
     def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:
-        room.is_synced, room.count = True, None
+        room.is_synced, room.is_thinned = True, False
+        if not (room.counts and room.keys):
+            room.count = None
         return [SnapshotCame(topic=topic), *self._confirm(topic)]
 
     def _confirm(self, topic: str) -> list[Presence]:
@@ -470,11 +515,16 @@ def _complete(topic: str) -> ViewFrame:
     return ViewFrame(scope=topic, quality=Quality.COMPLETE)
 
 
+def _count_events(room: _RoomState) -> list[Presence]:
+    return [CountHappened(one.topic, one.users, one.devices) for one in filter(None, [room.total])]
+
+
 def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
     before = room.entries.get(entry.ref)
     room.entries[entry.ref] = entry
     room.unconfirmed.discard(entry.ref)
     if before is None:
+        room.size = None
         return [JoinHappened(topic=topic, entry=entry)]
     # Another gateway dates the same profile by a newer token, and a reconnect must go unnoticed.
     if before == entry or msgspec.structs.replace(before, profile_at=entry.profile_at) == entry:
@@ -483,7 +533,7 @@ def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
 
 
 def _removed(topic: str, room: _RoomState, ref: str, reason: str) -> list[Presence]:
-    entry = room.entries.pop(ref, None)
+    entry, room.size = room.entries.pop(ref, None), None
     room.unconfirmed.discard(ref)
     return [] if entry is None else [LeaveHappened(topic=topic, entry=entry, reason=reason)]
 

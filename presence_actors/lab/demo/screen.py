@@ -19,10 +19,12 @@ from presence_actors.client import (
     Count,
     Ended,
     Event,
+    GroupCounts,
     Interrupted,
     Join,
     Lagging,
     Leave,
+    Members,
     Message,
     Refused,
     Snapshot,
@@ -150,7 +152,9 @@ class Scene:
                 return f"{topic} is refused: {message}", "lost"
             case Ended(reason=reason):
                 return f"the watching client's session has ended: {reason}", "lost"
-            case Snapshot() | Count() | Lagging() | Message() | Typing():
+            case (
+                Snapshot() | Count() | Lagging() | Message() | Typing() | GroupCounts() | Members()
+            ):
                 return None
 
     def _on_view(self, event: View) -> tuple[str, str] | None:

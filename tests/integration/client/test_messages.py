@@ -110,7 +110,7 @@ async def test_talking_needs_the_permission_say_which_a_permit_can_give() -> Non
         await room.keystroke()
         assert (await first(room, Refused)).action == "say"
         await raw.send_json({"type": "hello", "token": token})
-        assert (await raw.receive_json())["caps"] == ["messages", "own"]
+        assert (await raw.receive_json())["caps"] == ["messages", "own", "groups"]
         await raw.send_json({"type": "say", "topic": "lobby", "event": "a", "permit": permit})
         assert (await first(room, Message)).event == "a"
 
@@ -128,10 +128,52 @@ async def test_a_room_can_be_counted_and_joined_without_its_members() -> None:
         await bob.join("lobby")
         assert await first(room, Count, users=2) == room.count
         assert room.who() == {}
-        assert await alice.observe("lobby") is room
+        await alice.observe("lobby")
         assert (list(room.who()), room.count) == (["alice", "bob"], Count(LOBBY, 2, 2))
-        with pytest.raises(UsageError, match=r"room\.count"):
-            await alice.observe("lobby", counts=True)
+        assert await alice.observe("lobby", counts=True) is room
+        with pytest.raises(UsageError, match="one call for each"):
+            await alice.observe("lobby", counts=True, keys=("a", "b"))
+
+
+async def test_a_count_and_the_members_of_one_room_do_not_disturb_each_other() -> None:
+    async with (
+        QuickZone() as cluster,
+        connect(cluster.urls[0], "dev:alice") as alice,
+        connect(cluster.urls[0], "dev:bob") as bob,
+        connect(cluster.urls[0], "dev:zoe") as zoe,
+    ):
+        await bob.join("lobby")
+        counted = await alice.join("lobby", counts=True)
+        assert counted.who() == {}
+        await counted.listen()
+        page = await alice.observe("lobby", keys=("b", "c"))
+        hers = await zoe.join("lobby", counts=True)
+        assert await first(counted, Count, users=3) == counted.count
+        assert (list(page.who()), page.count.users, page.view.quality) == (["bob"], 1, "complete")
+        assert await alice.observe("lobby") is page
+        await hers.leave()
+        assert (await first(counted, Count)).users == 2
+        await page.unlisten()
+        await page.close()
+        await (await zoe.join("lobby", counts=True)).keystroke()
+        assert (await first(counted, Typing)).users == ["zoe"]
+        while counted.count.users != 3:
+            await first(counted, Count)
+        assert (counted.who(), counted.meta) == ({}, {})
+        await counted.close()
+        assert (alice.inspect().rooms, alice.inspect().topics) == ([], 0)
+
+
+async def test_a_count_and_the_members_can_be_asked_for_at_once() -> None:
+    async with QuickZone() as cluster, connect(cluster.urls[0], "dev:alice") as alice:
+        await (await alice.join("lobby", counts=True)).update(n=1)
+        calls = [alice.observe("hall", counts=kind) for kind in (True, False, True, False)]
+        counted, members, *again = await asyncio.gather(*calls)
+        assert again == [counted, members]
+        assert await alice.join("hall") is members
+        assert (await first(counted, Count)).users == 1
+        await counted.close()
+        assert (list(members.who()), members.meta) == (["alice"], {})
 
 
 @pytest.mark.slow
@@ -142,6 +184,10 @@ async def test_the_blocking_client_has_messages_typing_and_counts() -> None:
             blocking.connect(urls[1], "dev:bob") as bob,
         ):
             hers, his = alice.observe("lobby", counts=True), bob.observe("lobby")
+            joined = bob.join("hall", counts=True)
+            assert (joined.who(), joined.meta) == ({}, {})
+            joined.close()
+            assert joined.meta is None
             hers.listen()
             his.keystroke()
             assert hers.stream.get(20) == Typing(LOBBY, ["bob"])

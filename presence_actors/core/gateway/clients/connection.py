@@ -49,10 +49,15 @@ _DORMANT_PROMPT_MS: Final = 10_000
 class Subscription(NamedTuple):
     """The options of a client's subscription to one topic."""
 
-    #: Whether the client wants only counts.
+    #: Whether the client wants the size of the whole room.
     counts: bool
     #: The range of users, or None for all.
     keys: KeyRange | None
+
+    @property
+    def counts_only(self) -> bool:
+        """Whether the counts replace the entries. Beside a range they do not."""
+        return self.counts and self.keys is None
 
 
 class FriendList:

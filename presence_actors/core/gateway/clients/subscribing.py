@@ -63,13 +63,12 @@ class SubscriptionRequests:
         subscription = Subscription(message.counts, message.keys)
         gateway.accept(connection.id, message.id)
         session = self._connections.session_of(connection)
-        # A client with local state for a room has a cursor, unless it is a guest or counts-only.
-        may_have_state = session is not None and (
-            session.family is not None or (subscription.counts and session.resume > 0)
-        )
+        # A client with entries of a room has a cursor, unless it is a guest.
+        may_have_state = session is not None and session.family is not None
         before = connection.subscriptions
         for topic in rooms:
             is_new = message.cursor is None and topic not in connection.rooms and not may_have_state
+            is_new |= subscription.counts_only  # Its client holds back a fall while a room starts.
             connection.rooms[topic] = subscription
             if self._slow_readers.is_paused(connection.id):
                 gateway.subscriptions.pause(topic, connection.id)
@@ -230,7 +229,7 @@ class SubscriptionRequests:
             connection.held = connection.held or {}
             connection.held[topic] = cursor, is_new
             gateway.subscriptions.pause(topic, connection.id)
-            if cursor and not connection.rooms[topic].counts:
+            if cursor and not connection.rooms[topic].counts_only:
                 self._held_rooms.add(connection.id, topic)
             if cursor and self._watchers.is_held_for_long(connection.id):
                 self._warn_at.renew(connection.id, gateway.now.instant)
@@ -238,13 +237,13 @@ class SubscriptionRequests:
                 self._warn_at.renew(connection.id, gateway.after(gateway.knobs.snapshot_wait_ms))
             return
         subscription = connection.rooms[topic]
-        counts = subscription.counts or self._slow_readers.is_counting(connection.id)
+        is_counting = self._slow_readers.is_counting(connection.id)
         gateway.subscriptions.subscribe(
             topic,
             connection.id,
             cursor,
-            counts=counts,
+            counts=subscription.counts or is_counting,
             once=self._slow_readers.is_sparse(connection.id),
-            keys=None if counts else subscription.keys,
+            keys=None if is_counting else subscription.keys,
             is_new=is_new,
         )

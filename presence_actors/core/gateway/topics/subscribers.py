@@ -95,6 +95,7 @@ class TopicSubscribers:
         "paused",
         "pending",
         "ranges",
+        "totals",
         "warned",
     )
 
@@ -110,6 +111,8 @@ class TopicSubscribers:
         self.warned: dict[ConnectionId, None] = {}
         #: The range of users, for subscribers to a part of the room.
         self.ranges: dict[ConnectionId, KeyRange] = {}
+        #: Those of them that also get the room's counts, and whether each has had its first.
+        self.totals: dict[ConnectionId, bool] = {}
         #: The subscribers from which a user may be hidden in this topic.
         self.masks: dict[ConnectionId, Mask] = {}
         #: Connections that receive the room's broadcasts, whether they subscribe or not.
@@ -120,6 +123,15 @@ class TopicSubscribers:
         """The number of subscribers, without mere listeners."""
         return len(self.pending) + len(self.live) + len(self.counts_only) + len(self.paused)
 
+    @property
+    def counting(self) -> list[ConnectionId]:
+        """The subscribers that get each new count."""
+        return [*self.counts_only, *(one for one, has_first in self.totals.items() if has_first)]
+
+    def is_counting(self, connection: ConnectionId) -> bool:
+        """Return whether a subscriber gets each new count."""
+        return connection in self.counts_only or self.totals.get(connection, False)
+
     def drop(self, connection: ConnectionId) -> None:
         """Remove a subscriber. It goes on listening to broadcasts."""
         self.pending.pop(connection, None)
@@ -128,6 +140,7 @@ class TopicSubscribers:
         self.paused.pop(connection, None)
         self.warned.pop(connection, None)
         self.ranges.pop(connection, None)
+        self.totals.pop(connection, None)
         self.masks.pop(connection, None)
 
     def by_range(

@@ -21,6 +21,7 @@ from presence_actors.core.vocabulary import (
     Snap,
     StatusFrame,
     Sub,
+    Unset,
     ViewFrame,
 )
 from tests.unit.core.builders import G1, WALL, entry, stamp
@@ -135,6 +136,26 @@ def test_a_count_leaves_out_a_hidden_user_even_if_the_total_is_unchanged() -> No
     assert told(stage.passes(2_000), eve) == []
     stage.commands(LIFT)
     assert told(stage.last, eve) == [Count(topic=LOBBY, users=3, devices=3)]
+
+
+def test_a_count_beside_a_range_is_of_the_whole_room_without_hidden_users() -> None:
+    stage = AccessStage()
+    ann, bob, eve, zoe = (stage.opens(token(user)) for user in ("ann", "bob", "eve", "zoe"))
+    for member in (ann, bob):
+        stage.says(member, Set(topic=LOBBY))
+    stage.passes(2_000)
+    sub = Sub(topics=[LOBBY], counts=True, keys=KeyRange(start="b", end="c"))
+    count, snap = told(stage.says(eve, sub) + stage.passes(2_000), eve)[:2]
+    assert (count.users, [one.key for one in snap.state]) == (2, ["bob"])
+    frames = stage.says(zoe, Set(topic=LOBBY)) + stage.passes(2_000)
+    assert told(frames, eve) == [Count(topic=LOBBY, users=3, devices=3)]
+    stage.commands(HIDE)
+    assert told(stage.last, eve) == [Count(topic=LOBBY, users=2, devices=2)]
+    stage.loses(ann, orderly=True)
+    assert told(stage.says(bob, Set(topic=LOBBY, meta={"a": 1})) + stage.ticks(), eve)[0].updates
+    stage.says(eve, Sub(topics=[LOBBY], keys=sub.keys))
+    frames = stage.says(zoe, Unset(topic=LOBBY)) + stage.passes(2_000)
+    assert not [one for one in told(frames, eve) if isinstance(one, Count)]
 
 
 def test_a_hidden_user_stays_at_a_goodbye_whose_text_still_expires() -> None:
