@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
 from typing import Final
 
 import numpy as np
@@ -26,6 +27,7 @@ _SECONDS: Final = 10.0
 #: Pings per second, over all clients. So no stall of more than a few milliseconds goes unseen.
 _RATE: Final = 500.0
 _WAIT_TARGET_MS: Final = 100
+_DND_TARGET_S: Final = 5
 _USERS_PER_ROOM: Final = 5
 _TICKETS_READ: Final = 200
 #: How long the last joins may take to reach both nodes.
@@ -112,6 +114,40 @@ def rooms(context: RunContext) -> Iterator[Figure]:
         raise InvalidRun(f"no watcher should get a mark, but those at the two gateways got {marks}")
 
 
+def workspace(context: RunContext) -> Iterator[Figure]:
+    """Set `dnd` for a whole workspace on two nodes, of which a quarter is online, and ask `absent`.
+
+    Fail if an invisible user shows afterwards. The first call finds none of the absent loaded.
+    """
+    size = 1_000 if context.options.quick else 20_000
+    users = [f"node{index}-{n}" for n in range(size // 2) for index in range(2)]
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(scratch_cluster(nodes=2)).cluster
+        crowds = [stack.enter_context(OwnProcess(Crowd, "crowd")) for _ in range(2)]
+        backend = Backend([*cluster.gateway_urls])
+        cluster.disconnect()  # Otherwise Ray's threads would take CPU.
+        context.step(f"connecting {size // 4:,} users")
+        for index, crowd in enumerate(crowds):
+            port = cluster.config.port + index
+            crowd("open", port=port, count=size // 8, at_once=50, prefix=f"node{index}")
+        invisible = users[:: size // 100]
+        for user in invisible:
+            backend.set_intent(user, "invisible")
+        context.step("setting dnd")
+        start = time.monotonic()
+        backend.update_intents(users, status="dnd", until=timedelta(hours=10))
+        yield Figure(f"dnd for {size:,} users", 1, time.monotonic() - start, "s", aim=_DND_TARGET_S)
+        start = time.monotonic()
+        absent = backend.absent(users)
+        yield Figure(f"absent among {size:,} users", 1, time.monotonic() - start, "s")
+        present = {*users[: size // 4]} - {*invisible}
+        shown = {user for user, one in backend.statuses(users).items() if one.status == "dnd"}
+        if not shown == present == {*users} - {*absent}:
+            raise InvalidRun(f"{len(shown):,} users show dnd, and {len(present):,} should")
+        if any(backend.intent(user).status != "invisible" for user in invisible):
+            raise InvalidRun("a user is no longer invisible")
+
+
 def _figures(
     name: str, what: str, spans_s: list[float], waits_ms: Sequence[float]
 ) -> Iterator[Figure]:
@@ -134,4 +170,6 @@ def _repeat(load: Callable[[], int], users: int) -> list[float]:
 
 
 if __name__ == "__main__":
-    Runner("Listing online users and occupied rooms", [online, rooms], quick="1,000 users").run()
+    Runner(
+        "Listing online users and occupied rooms", [online, rooms, workspace], quick="1,000 users"
+    ).run()

@@ -75,6 +75,28 @@ export interface StatusChange {
   certain: boolean
   /** How an `offline` user has left, if the service knows. */
   reason?: LeaveReason
+  /** The last contact with her, as in her status. After a broken connection it is before `at`. */
+  last_seen?: number
+}
+
+/** Whether a user is using a device. No status that she has chosen changes that. */
+export interface Attention {
+  user: string
+  /** `unknown` while she may be at a device that is out of contact. */
+  state: "active" | "idle" | "offline" | "unknown"
+  /** The kinds of device that she is using, and the other kinds that have a session. */
+  devices: string[]
+  idle_devices: string[]
+  /** If `idle`, her last use; if `offline`, her last contact. Absent if that is not known. */
+  since?: number
+}
+
+/** The users that are not known to be using a device. */
+export interface Absent extends Array<string> {
+  /** Those of them that are certainly idle or offline. */
+  readonly away: string[]
+  /** The others, who may be behind a silent server or on their way back after a restart. */
+  readonly unknown: string[]
 }
 
 /** How a device has left. Later releases may add reasons. */
@@ -95,8 +117,19 @@ export interface Gone {
   left_at?: number
 }
 
+/** A trigger of `whenBack` has fired. It may arrive late, or again. */
+export interface Back {
+  type: "presence.back"
+  id: string
+  namespace: string
+  /** Absent if the trigger has waited for anybody in a room. */
+  user?: string
+  /** Without `room:`. Absent if the trigger has waited until the user uses a device. */
+  room?: string
+}
+
 /** What a webhook reports. */
-export type WebhookEvent = (StatusChange & { type: "presence.status" }) | Gone
+export type WebhookEvent = (StatusChange & { type: "presence.status" }) | Gone | Back
 
 /** A genuine webhook about another tenant. Answer it with 2xx, or it comes again. */
 export interface OtherNamespace {
@@ -107,14 +140,16 @@ export interface OtherNamespace {
 /** With both names a trigger waits until the user has left the room. With one, until the user is offline or the room is empty. */
 export type TriggerTarget = { user: string; room: string } | { user: string; room?: never } | { user?: never; room: string }
 
-/** A trigger of `whenGone` whose webhook the app has not yet accepted. */
+/** A trigger of `whenGone` or `whenBack` whose webhook the app has not yet accepted. */
 export interface Trigger extends Pick<Gone, "id" | "user" | "room" | "reason" | "left_at"> {
   after_ms: number
   /** When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it. */
   set_at: number
   zone: string
-  /** `leave`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or `webhook` if its zone has none. */
+  /** `leave`, `arrival`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or `webhook` if its zone has none. */
   waits_for: string
+  /** Whether it is one of `whenBack`. */
+  is_back: boolean
 }
 
 /** The headers of a request, from `fetch` or from Node's `http`. */
@@ -264,8 +299,13 @@ export class Backend {
 
   /** Return the status of any number of users, in their order and by their given spelling. */
   statuses(users: Names): Promise<Map<string, Status>>
-  /** Return all users but those that are certainly `online` or `dnd`: they need a push or a mail. */
-  absent(users: Names): Promise<string[]>
+  /**
+   * Return whether any number of users are using a device, whatever status they have chosen. An
+   * invisible user is as if she had signed off, unless you `reveal` her.
+   */
+  attention(users: Names, options?: { reveal?: boolean }): Promise<Map<string, Attention>>
+  /** Return the users whose `attention` is not `active`, and who may need a push or a mail. */
+  absent(users: Names, options?: { reveal?: boolean }): Promise<Absent>
   /** List the statuses of all users that have a session, except invisible ones, in no particular order. */
   online(): Listing<Status>
   /** Return the number of users that `online` would list. */
@@ -296,6 +336,11 @@ export class Backend {
   setIntent(user: string, intent?: { status?: Intent["status"] | "online"; text?: string; emoji?: string; until?: Time }): Promise<void>
   /** Change the text or the emoji of a user's intent, and keep its status and its expiry. */
   updateIntent(user: string, fields: { text?: string; emoji?: string }): Promise<void>
+  /**
+   * Give any number of users a status, or with `online` none. Invisible users stay as they are, and all
+   * keep their texts: `until` ends only the status. After an error, some may have it: repeat the call.
+   */
+  updateIntents(users: Names, change: { status: "online" | "away" | "dnd"; until?: Time }): Promise<void>
   /**
    * Show what a user is doing, until a time that is at most 30 days ahead. The activity shows only
    * while the user is shown as present, or with `offline` always.
@@ -365,6 +410,13 @@ export class Backend {
    * one was armed. If not, it has fired, was cancelled before, or has other names.
    */
   cancelWhenGone(id: string, options: TriggerTarget): Promise<boolean>
+  /**
+   * Ask for one webhook, `Back`, as soon as the user is in the room, which may be at once. With one name,
+   * it waits until the user is using a device, or anybody is in the room. An invisible user is not there.
+   */
+  whenBack(id: string, options: TriggerTarget): Promise<void>
+  /** As `cancelWhenGone`, for a trigger of `whenBack`. */
+  cancelWhenBack(id: string, options: TriggerTarget): Promise<boolean>
   /** List the armed triggers that match all given names, and what each waits for, in no particular order. */
   triggers(options?: { user?: string; room?: string; id?: string }): Listing<Trigger>
 }

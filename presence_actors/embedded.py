@@ -361,7 +361,8 @@ class Server:
         if not found[0].target:
             raise UsageError(f"the user of {id!r} is forgotten, so it fires by itself")
         now = WallMs(int(time.time() * 1_000))
-        is_nameless = reason == LeaveReason.ERASED and found[0].user is not None
+        is_erased = reason == LeaveReason.ERASED and not found[0].is_back
+        is_nameless = is_erased and found[0].user is not None
         user, room = (None, None) if is_nameless else (found[0].user, found[0].room)
         notify = NotifyGone(
             shard=ShardId(0),
@@ -373,9 +374,11 @@ class Server:
             reason=reason,
             left_at=None if reason is None or is_nameless else now,
             at=now,
+            is_back=found[0].is_back,
         )
         self._call(partial(_post, url, webhook_keys(self.webhook_key), notify))
-        tenant.cancel_when_gone(id, **found[0].target)
+        cancel = tenant.cancel_when_back if found[0].is_back else tenant.cancel_when_gone
+        cancel(id, **found[0].target)
         _armed(tenant, id, are_some=False)
 
     def cut(self, node: int | None = None) -> None:

@@ -11,7 +11,15 @@ import jwt
 import msgspec
 import pytest
 
-from presence_actors.backend import Backend, Exact, OccupiedRooms, OnlineUsers, Prefix, Triggers
+from presence_actors.backend import (
+    Absent,
+    Backend,
+    Exact,
+    OccupiedRooms,
+    OnlineUsers,
+    Prefix,
+    Triggers,
+)
 from presence_actors.errors import PresenceError
 from presence_actors.runtime.transports import NotConnected, Reply
 from tests.key_pairs import KeyPair
@@ -139,7 +147,9 @@ def _result_of(backend, step):
     result = getattr(backend, name)(*arguments, **options)
     if name == "changes":
         return [_plain(event) for event in islice(result, len(step.get("result", "?")))]
-    if name in ("statuses", "read_rooms", "group_members"):
+    if isinstance(result, Absent) and isinstance(step.get("result"), dict):
+        return {"all": result, "away": result.away, "unknown": result.unknown}
+    if name in ("statuses", "attention", "read_rooms", "group_members"):
         return [[key, _plain(value)] for key, value in result.items()]
     if isinstance(result, OnlineUsers | OccupiedRooms | Triggers):
         return {"items": [_plain(item) for item in result], "complete": result.complete}

@@ -70,7 +70,7 @@ class Community:
             if may_read(one, await self.blocked_by(one), message)
         ]
         try:
-            absent = await self.presence.absent(readers)
+            absent: list[str] = await self.presence.absent(readers)
         except Unavailable:  # One push too many is better than a missed message.
             absent = readers
         for user in absent:

@@ -78,7 +78,7 @@ export class Device {
   }
 
   note = () => {
-    if (this.#status === "online") this.#client.noteUse(() => this.#report())
+    if (this.#status !== "away") this.#client.noteUse(() => this.#report())
   }
 
   wake = () => {

@@ -3,19 +3,19 @@
 import { wrongIntent } from "../lib/given.js"
 import { baseUrl, checkTimeout, identifier, isObject, lastOptionsOf, listOf, optionsOf, parts, profileOf, quoted, requireValues, segment, stringOf, topicOf, triggerIdOf, triggerNamesOf, userOf, wallMs, warn } from "./arguments.js"
 import { follow } from "./changes.js"
-import { UsageError } from "./errors.js"
+import { RequestRefused, UsageError } from "./errors.js"
 import { Gateways } from "./gateways.js"
 import { groupMembers, readGroup, setGroup, updateGroup } from "./groups.js"
 import { webhookVerifiers } from "./keys.js"
 import { revokedAs } from "./names.js"
-import { Listing, roomOf, statusOf, withoutNulls } from "./results.js"
+import { absentOf, Listing, roomOf, statusOf, withoutNulls } from "./results.js"
 import { StreamState } from "./stream-state.js"
 import { Signer } from "./tokens.js"
 import { sleep } from "./transport.js"
 import { read } from "./webhooks.js"
 
 /**
- * @import { Backend as Api, BackendOptions, Names, RoomCount, Status, Trigger, TriggerTarget } from "../server.js"
+ * @import { Attention, Backend as Api, BackendOptions, Names, RoomCount, Status, Trigger, TriggerTarget } from "../server.js"
  * @import { RoomPage } from "./results.js"
  */
 
@@ -24,6 +24,7 @@ const USERS_IN_URL = { countMax: 1_000, bytesMax: 7_000 }
 const ROOMS_IN_URL = { countMax: 500, bytesMax: 7_000 }
 /** The names in one body, which may have 64 kB. */
 const USERS_IN_BODY = { countMax: 500, bytesMax: 60_000 }
+const INTENTS_IN_BODY = { ...USERS_IN_BODY, countMax: 1_000 }
 /** The names in the URL of a stream, which cannot be split, and which also carries a cursor. */
 const STREAM_NAMES_BYTES = 32_000
 /** For the routes at which a gateway waits for other processes in turn. */
@@ -102,10 +103,27 @@ export class Backend {
     })
   }
 
+  /** @type {Api["attention"]} */
+  async attention(users, options = {}) {
+    const { reveal = false } = optionsOf(options, ["reveal"])
+    if (typeof reveal !== "boolean") throw new UsageError(`reveal = ${reveal}: give true or false`)
+    const [flag, scopes] = reveal ? ["&reveal=true", ["read", "intent"]] : ["", ["read"]]
+    return bySpelling(users, "users", userOf, USERS_IN_URL, async (part) => {
+      const answer = await this.#gateways.ask({ method: "GET", path: `/v1/attention?ids=${listed(part)}${flag}`, scopes, field: "users" })
+      return answer.users.map((/** @type {Attention} */ one) => [one.user, withoutNulls(one)])
+    })
+  }
+
   /** @type {Api["absent"]} */
-  async absent(users) {
-    const statuses = [...(await this.statuses(users))]
-    return statuses.filter(([, one]) => !(one.certain && ["online", "dnd"].includes(one.status))).map(([user]) => user)
+  async absent(users, options = {}) {
+    const names = listOf(users, "users")
+    try {
+      return absentOf(Array.from(await this.attention(names, options), ([user, { state }]) => [user, state]))
+    } catch (error) {
+      if (!(error instanceof RequestRefused && error.status === 404) || options.reveal) throw error
+      // Gateways of release 0.5.0 have only statuses.
+      return absentOf(Array.from(await this.statuses(names), ([user, status]) => [user, stateBy(status)]))
+    }
   }
 
   /** @type {Api["online"]} */
@@ -191,6 +209,17 @@ export class Backend {
   /** @type {Api["updateIntent"]} */
   async updateIntent(user, fields) {
     await this.#command("PATCH", `${pathOf(user)}/intent`, "intent", optionsOf(fields, ["text", "emoji"]))
+  }
+
+  /** @type {Api["updateIntents"]} */
+  async updateIntents(users, options) {
+    const { status, until } = optionsOf(options, ["status", "until"])
+    requireValues(options, { until: "for a status without an end" })
+    if (!["online", "away", "dnd"].includes(stringOf(status, "status"))) throw new UsageError(`status = "${status}": give away, dnd, or online for none`)
+    const body = until === undefined ? { status } : { status, until: wallMs(until) }
+    for (const part of parts(unique(users, "users", userOf), INTENTS_IN_BODY)) {
+      await this.#command("PATCH", "/v1/intents", "intent", { ...body, users: part })
+    }
   }
 
   /** @type {Api["setActivity"]} */
@@ -341,14 +370,32 @@ export class Backend {
 
   /** @type {Api["cancelWhenGone"]} */
   async cancelWhenGone(id, options) {
-    const path = `${triggerPath(id)}?${queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")}`
-    return (await this.#command("DELETE", path, "trigger")).ended
+    return this.#cancel(triggerPath(id), options)
+  }
+
+  /** @type {Api["whenBack"]} */
+  async whenBack(id, options) {
+    await this.#command("PUT", `${triggerPath(id)}/back`, "trigger", targetOf(optionsOf(options, ["user", "room"])))
+  }
+
+  /** @type {Api["cancelWhenBack"]} */
+  async cancelWhenBack(id, options) {
+    return this.#cancel(`${triggerPath(id)}/back`, options)
+  }
+
+  /**
+   * @param {string} path
+   * @param {TriggerTarget} options
+   */
+  async #cancel(path, options) {
+    const query = queryOf(targetOf(optionsOf(options, ["user", "room"]))).join("&")
+    return (await this.#command("DELETE", `${path}?${query}`, "trigger")).ended
   }
 
   /** @type {Api["triggers"]} */
   triggers(...rest) {
     const query = queryOf(triggerNamesOf(lastOptionsOf(rest, ["user", "room", "id"])))
-    return this.#listing("/v1/triggers", query, "triggers", (/** @type {Trigger} */ one) => withoutNulls(one), "trigger")
+    return this.#listing("/v1/triggers", query, "triggers", (/** @type {Trigger} */ one) => ({ ...withoutNulls(one), is_back: Boolean(one.is_back) }), "trigger")
   }
 
   /**
@@ -421,6 +468,9 @@ export class Backend {
     }
   }
 }
+
+/** @type {(status: Status) => Attention["state"]} */
+const stateBy = ({ status, certain }) => (!certain ? "unknown" : status === "offline" ? "offline" : status === "away" ? "idle" : "active")
 
 const thisSecond = () => Math.floor(Date.now() / 1_000)
 

@@ -19,6 +19,17 @@ export const withoutNulls = (fields) => /** @type {T} */ (Object.fromEntries(Obj
 export const statusOf = ({ type: _, ...fields }) => withoutNulls(fields)
 
 /**
+ * Return the users that are not active. The result stays a plain list when it is compared or serialised.
+ * @param {[user: string, state: Api.Attention["state"]][]} states
+ */
+export const absentOf = (states) => {
+  /** @param {string[]} wanted */
+  const usersIn = (...wanted) => states.filter(([, state]) => wanted.includes(state)).map(([user]) => user)
+  const parts = { away: { value: usersIn("idle", "offline") }, unknown: { value: usersIn("unknown") } }
+  return /** @type {Api.Absent} */ (Object.defineProperties(usersIn("idle", "offline", "unknown"), parts))
+}
+
+/**
  * Return a room from its pages.
  * @template M
  * @param {RoomPage[]} pages

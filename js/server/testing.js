@@ -102,10 +102,16 @@ const serverOf = (child, { url, http_url, urls }, keys, webhook) => {
       if (another) throw new UsageError(`several triggers have the id "${id}"; never use an id twice`)
       const { user = null, room = null } = trigger
       if (user === null && room === null) throw new UsageError(`the user of "${id}" is forgotten, so it fires by itself`)
-      const isNameless = reason === "erased" && user !== null
-      const names = isNameless ? { user: null, room: null } : { user, room }
-      await post(webhook, keys.webhookKey, { id, namespace, ...names, reason, left_at: reason === null || isNameless ? null : Date.now() })
-      await tenant.cancelWhenGone(id, /** @type {TriggerTarget} */ (withoutNulls({ user, room })))
+      const target = /** @type {TriggerTarget} */ (withoutNulls({ user, room }))
+      if (trigger.is_back) {
+        await post(webhook, keys.webhookKey, "presence.back", { id, namespace, user, room })
+        await tenant.cancelWhenBack(id, target)
+      } else {
+        const isNameless = reason === "erased" && user !== null
+        const names = isNameless ? { user: null, room: null } : { user, room }
+        await post(webhook, keys.webhookKey, "presence.gone", { id, namespace, ...names, reason, left_at: reason === null || isNameless ? null : Date.now() })
+        await tenant.cancelWhenGone(id, target)
+      }
       await armed(tenant, id, false)
     },
     cut: (node) => child.order(node === undefined ? "cut" : `cut ${Number(node)}`),
@@ -129,14 +135,15 @@ const armed = async (backend, id, areSome) => {
 }
 
 /**
- * Post a `presence.gone` as the service does, and throw unless the app accepts it.
+ * Post a trigger's webhook as the service does, and throw unless the app accepts it.
  * @param {string} url
  * @param {string} key
+ * @param {string} type
  * @param {{ id: string, [field: string]: unknown }} data
  */
-const post = async (url, key, data) => {
+const post = async (url, key, type, data) => {
   const [id, now] = [randomUUID(), new Date()]
-  const body = JSON.stringify({ type: "presence.gone", timestamp: now.toISOString(), data })
+  const body = JSON.stringify({ type, timestamp: now.toISOString(), data })
   const headers = {
     "content-type": "application/json",
     "webhook-id": id,

@@ -13,6 +13,7 @@ const HEADERS = ["webhook-id", "webhook-timestamp", "webhook-signature"]
 const FIELDS = new Map([
   ["presence.status", Object.entries({ namespace: "string", user: "string", status: "string", previous: "string", number: "number", at: "number" })],
   ["presence.gone", Object.entries({ namespace: "string", id: "string" })],
+  ["presence.back", Object.entries({ namespace: "string", id: "string" })],
 ])
 /** A notification is far shorter. Anybody can send a request, and so must not be able to fill the memory. */
 const BODY_BYTES_MAX = 64 * 1024

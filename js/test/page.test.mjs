@@ -277,10 +277,11 @@ test("a page that is hidden for a minute is away, and a chosen status stays", as
   assert.deepEqual(await sent(), [])
   await hide(60_000)
   assert.deepEqual(await sent(), ["away", "online"])
-  for (const status of ["dnd", "away"]) {
+  // Under dnd she still reports her use, or the backend would take her for absent.
+  for (const [status, ...uses] of [["dnd", "dnd"], ["away"]]) {
     peer.client.setStatus(status)
     await hide(60_000)
-    assert.deepEqual(await sent(), [status])
+    assert.deepEqual(await sent(), [status, ...uses])
   }
 })
 

@@ -36,6 +36,7 @@ export async function triggers(request: Request, perhaps: string | undefined) {
   // @ts-expect-error The user may be missing.
   await presence.whenGone("seat", { user: perhaps })
   const event = await presence.readAnyWebhook(request)
+  if (event.type === "presence.back") return (await presence.absent([event.id])).away
   return event.type === "presence.gone" ? presence.triggers({ id: event.id }) : event.number
 }
 

@@ -4,7 +4,7 @@
 
     presence = Backend("https://presence.example", key=KEY)
     token = presence.token("alice", join=[Prefix("team-42:")])
-    for user in presence.absent(recipients):
+    for user in presence.absent(recipients).away:
         send_push(user)
 
 Each call is written once, as a coroutine in `calls.py`. `blocking.py` runs these over a transport
@@ -18,6 +18,7 @@ from presence_actors.backend.calls import AsyncBackend
 from presence_actors.backend.gateways import RequestRefused
 from presence_actors.backend.groups import GroupMember, GroupState
 from presence_actors.backend.results import (
+    Absent,
     Erasure,
     HttpSession,
     OccupiedRooms,
@@ -29,11 +30,21 @@ from presence_actors.backend.results import (
     Trigger,
     Triggers,
 )
-from presence_actors.backend.webhooks import Gone, OtherNamespace, StatusChange, WebhookRefused
+from presence_actors.backend.webhooks import (
+    Back,
+    Gone,
+    OtherNamespace,
+    StatusChange,
+    WebhookRefused,
+)
+from presence_actors.core.attention import Attention
 from presence_actors.signing.names import Exact, Prefix
 
 __all__ = [
+    "Absent",
     "AsyncBackend",
+    "Attention",
+    "Back",
     "Backend",
     "Erasure",
     "Exact",

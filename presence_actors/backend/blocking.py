@@ -62,6 +62,7 @@ class Backend(Signer):
         return AsyncBackend._over(self._gateways)
 
     statuses = _blocking(AsyncBackend.statuses)
+    attention = _blocking(AsyncBackend.attention)
     absent = _blocking(AsyncBackend.absent)
     count_online = _blocking(AsyncBackend.count_online)
     room = _blocking(AsyncBackend.room)
@@ -74,6 +75,7 @@ class Backend(Signer):
     intent = _blocking(AsyncBackend.intent)
     set_intent = _blocking(AsyncBackend.set_intent)
     update_intent = _blocking(AsyncBackend.update_intent)
+    update_intents = _blocking(AsyncBackend.update_intents)
     set_activity = _blocking(AsyncBackend.set_activity)
     clear_activity = _blocking(AsyncBackend.clear_activity)
     send = _blocking(AsyncBackend.send)
@@ -92,6 +94,8 @@ class Backend(Signer):
     forgotten = _blocking(AsyncBackend.forgotten)
     when_gone = _blocking(AsyncBackend.when_gone)
     cancel_when_gone = _blocking(AsyncBackend.cancel_when_gone)
+    when_back = _blocking(AsyncBackend.when_back)
+    cancel_when_back = _blocking(AsyncBackend.cancel_when_back)
 
     def online(self) -> BlockingOnlineUsers:
         """Return the statuses of all users that have a session; see `AsyncBackend.online`."""

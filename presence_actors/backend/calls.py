@@ -10,6 +10,7 @@ import time
 import warnings
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from functools import partial
+from http import HTTPStatus
 from typing import Any, ClassVar, Final, Literal, Self, TypeVar
 from urllib.parse import quote
 
@@ -19,9 +20,10 @@ from msgspec import UNSET, UnsetType
 from presence_actors.backend import webhooks
 from presence_actors.backend.async_transport import AsyncTransport
 from presence_actors.backend.changes import EventReader, follow
-from presence_actors.backend.gateways import Access, Call, Gateways, base_urls
+from presence_actors.backend.gateways import Access, Call, Gateways, RequestRefused, base_urls
 from presence_actors.backend.groups import GroupCalls
 from presence_actors.backend.results import (
+    Absent,
     AsyncOccupiedRooms,
     AsyncOnlineUsers,
     AsyncTriggers,
@@ -44,6 +46,7 @@ from presence_actors.client.arguments import (
     user_of,
 )
 from presence_actors.client.events import Event, Status
+from presence_actors.core.attention import Attention, AttentionState
 from presence_actors.core.grants import Scope
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_ROOMS_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import Activity, OwnIntent, Quality, Set, Speak, UserStatus
@@ -72,11 +75,15 @@ _BODY_NAMES_BYTES: Final = 60_000
 _PATIENT_S: Final = 7.0
 #: An earlier time (1973) was meant in seconds. A revocation until then would have no effect.
 _WALL_MS_MIN: Final = 10**11
-_AT_A_DEVICE: Final = (UserStatus.ONLINE, UserStatus.DND)
+_STATES: Final = {UserStatus.AWAY: AttentionState.IDLE, UserStatus.OFFLINE: AttentionState.OFFLINE}
 
 
 class _Users(msgspec.Struct, frozen=True):
     users: list[Status]
+
+
+class _Attentions(msgspec.Struct, frozen=True):
+    users: list[Attention]
 
 
 class _RoomPage(RoomState, frozen=True, kw_only=True):
@@ -248,7 +255,7 @@ class Signer:
 
     def read_webhook(
         self, headers: webhooks.Headers, body: bytes | str
-    ) -> webhooks.StatusChange | webhooks.Gone | webhooks.OtherNamespace:
+    ) -> webhooks.StatusChange | webhooks.Gone | webhooks.Back | webhooks.OtherNamespace:
         """Return what a webhook request reports about this namespace; `type` says what it is.
 
         Raises:
@@ -265,7 +272,7 @@ class Signer:
 
     def read_any_webhook(
         self, headers: webhooks.Headers, body: bytes | str
-    ) -> webhooks.StatusChange | webhooks.Gone:
+    ) -> webhooks.StatusChange | webhooks.Gone | webhooks.Back:
         """Do what `read_webhook` does, for a receiver that serves all namespaces."""
         keys = self._gateways.access.webhook_keys
         if not keys:
@@ -311,14 +318,36 @@ class AsyncBackend(Signer, GroupCalls):
             found |= {one.user: one for one in (await self._gateways.ask(call, _Users)).users}
         return {given: found[name] for given, name in names.items()}
 
-    async def absent(self, users: Iterable[str]) -> list[str]:
-        """Return the users that are not certainly at a device, and so need a push or a mail.
+    async def attention(
+        self, users: Iterable[str], *, reveal: bool = False
+    ) -> dict[str, Attention]:
+        """Return whether any number of users are using a device, whatever status they have chosen.
 
-        These are all but those that are `online` or `dnd` without `as_of`. An invisible user counts
-        as absent, and so does one beyond a partition.
+        An invisible user is as if she had signed off, unless you `reveal` her.
         """
-        statuses = (await self.statuses(users)).items()
-        return [user for user, one in statuses if not (one.certain and one.status in _AT_A_DEVICE)]
+        names = _users(users)
+        flag, scopes = ("&reveal=true", (Scope.INTENT,)) if _flag(reveal, "reveal") else ("", ())
+        found: dict[str, Attention] = {}
+        for part in _parts(names.values(), QUERY_TOPICS_MAX, _URL_NAMES_BYTES):
+            call = Call("GET", f"/v1/attention?ids={_listed(part)}{flag}", (Scope.READ, *scopes))
+            found |= {one.user: one for one in (await self._gateways.ask(call, _Attentions)).users}
+        return {given: found[name] for given, name in names.items()}
+
+    async def absent(self, users: Iterable[str], *, reveal: bool = False) -> Absent:
+        """Return the users whose `attention` is not `active`, and who may need a push or a mail.
+
+        In the result, `away` has those of whom that is certain, and `unknown` the others.
+        """
+        names = _names(users, "users")
+        try:
+            found = await self.attention(names, reveal=reveal)
+        except RequestRefused as refusal:
+            if reveal or refusal.status != HTTPStatus.NOT_FOUND:
+                raise
+            # Gateways of release 0.5.0 have only statuses.
+            statuses = (await self.statuses(names)).items()
+            return Absent({user: _state_by(status) for user, status in statuses})
+        return Absent({user: one.state for user, one in found.items()})
 
     def online(self) -> AsyncOnlineUsers:
         """Return the statuses of all users that have a session, except invisible ones.
@@ -459,6 +488,22 @@ class AsyncBackend(Signer, GroupCalls):
         """Change the text or the emoji of a user's intent, and keep its status and its expiry."""
         body = {name: new for name, new in (("text", text), ("emoji", emoji)) if new is not None}
         await self._command("PATCH", f"{_path(user)}/intent", Scope.INTENT, body)
+
+    async def update_intents(
+        self, users: Iterable[str], *, status: str, until: _Moment | UnsetType = UNSET
+    ) -> None:
+        """Give any number of users the status `away` or `dnd`, or with `online` none.
+
+        Invisible users stay as they are, and all keep their texts. `until` is as for `set_intent`,
+        and ends only the status. After an error, some users may have the status: repeat the call.
+        """
+        if string_of(status, "status") not in ("online", "away", "dnd"):
+            raise UsageError(f"status = {status!r:.40}: give away, dnd, or online for none")
+        body: dict[str, object] = {"status": status}
+        if is_given(until, "until", without="for a status without an end") and until is not UNSET:
+            body["until"] = _wall_ms(until)
+        for part in _parts(_users(users).values(), QUERY_TOPICS_MAX):
+            await self._command("PATCH", "/v1/intents", Scope.INTENT, {**body, "users": part})
 
     async def set_activity(
         self,
@@ -658,8 +703,35 @@ class AsyncBackend(Signer, GroupCalls):
         Return whether one was armed. If not, it has fired, was cancelled before, or has other
         names.
         """
-        path = f"{_trigger_path(id)}?{'&'.join(_query(_awaited(user, room)))}"
-        return (await self._gateways.ask(Call("DELETE", path, (Scope.TRIGGER,)), _Cancelled)).ended
+        return await self._cancel(_trigger_path(id), _awaited(user, room))
+
+    async def when_back(
+        self,
+        id: str,  # noqa: A002  # its name
+        *,
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
+    ) -> None:
+        """Ask for one webhook, `Back`, as soon as a user is there, which may be at once.
+
+        With both names it waits until the user is in the room, with only `user` until the user is
+        using a device, and with only `room` until anybody is in it. An invisible user is not there.
+        """
+        await self._command("PUT", f"{_trigger_path(id)}/back", Scope.TRIGGER, _awaited(user, room))
+
+    async def cancel_when_back(
+        self,
+        id: str,  # noqa: A002  # its name
+        *,
+        user: str | UnsetType = UNSET,
+        room: str | UnsetType = UNSET,
+    ) -> bool:
+        """Do what `cancel_when_gone` does, for a trigger of `when_back`."""
+        return await self._cancel(f"{_trigger_path(id)}/back", _awaited(user, room))
+
+    async def _cancel(self, path: str, names: Mapping[str, str]) -> bool:
+        call = Call("DELETE", f"{path}?{'&'.join(_query(names))}", (Scope.TRIGGER,))
+        return (await self._gateways.ask(call, _Cancelled)).ended
 
     def triggers(
         self,
@@ -692,6 +764,17 @@ def _bytes(value: object, what: str) -> bytes:
     if isinstance(value, str):
         return value.encode(errors="surrogatepass")
     raise UsageError(f"{what} is a {type(value).__name__}", remedy="give its bytes or its text")
+
+
+def _flag(value: object, what: str) -> bool:
+    if not isinstance(value, bool):
+        raise UsageError(f"{what} = {value!r:.40}: give True or False")
+    return value
+
+
+def _state_by(status: Status) -> AttentionState:
+    known = _STATES.get(status.status, AttentionState.ACTIVE)
+    return known if status.certain else AttentionState.UNKNOWN
 
 
 def _check_timeout(timeout_s: float) -> None:

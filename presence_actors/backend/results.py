@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from typing import Generic, TypeVar
 
 import msgspec
 
 from presence_actors.client.events import Status
+from presence_actors.core.attention import AttentionState
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 from presence_actors.runtime.transports import iterate
 
 __all__ = [
+    "Absent",
     "Erasure",
     "HttpSession",
     "OccupiedRooms",
@@ -25,6 +27,20 @@ __all__ = [
 ]
 
 T = TypeVar("T")
+
+
+class Absent(list[str]):
+    """The users that are not known to be using a device.
+
+    Attributes:
+        away: Those of them that are certainly idle or offline.
+        unknown: The others, who may be behind a silent server or on their way back after a restart.
+    """
+
+    def __init__(self, states: Mapping[str, AttentionState]) -> None:
+        super().__init__(user for user, one in states.items() if one != AttentionState.ACTIVE)
+        self.away = [user for user in self if states[user] != AttentionState.UNKNOWN]
+        self.unknown = [user for user in self if states[user] == AttentionState.UNKNOWN]
 
 
 class RoomState(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,7 +80,7 @@ class RoomCount(msgspec.Struct, frozen=True):
 
 
 class Trigger(msgspec.Struct, frozen=True, kw_only=True):
-    """A trigger of `when_gone` whose webhook the app has not yet accepted."""
+    """A trigger of `when_gone` or `when_back` whose webhook the app has not yet accepted."""
 
     id: str
     user: str | None = None
@@ -73,12 +89,14 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     #: When it was set, in milliseconds since 1970, and in which zone. Only that zone posts it.
     set_at: int
     zone: str
-    #: `leave`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or `webhook` if its
-    #: zone has none.
+    #: `leave`, `arrival`, `after`, `contact`, `returns`, `shard`, `receiver`, `sender`, or
+    #: `webhook` if its zone has none.
     waits_for: str
     #: As in `Gone`. That of a forgotten user has the reason `erased`, and neither user nor room.
     reason: str | None = None
     left_at: int | None = None
+    #: Whether it is one of `when_back`.
+    is_back: bool = False
 
     @property
     def target(self) -> dict[str, str]:

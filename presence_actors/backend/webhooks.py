@@ -12,7 +12,7 @@ from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import PresenceError
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["Gone", "Headers", "OtherNamespace", "StatusChange", "WebhookRefused", "read"]
+__all__ = ["Back", "Gone", "Headers", "OtherNamespace", "StatusChange", "WebhookRefused", "read"]
 
 #: How far a request's time may be from ours, as in the libraries of Standard Webhooks.
 _TOLERANCE_S: Final = 300
@@ -53,6 +53,8 @@ class StatusChange(msgspec.Struct, frozen=True, kw_only=True):
     certain: bool = True
     #: How an `offline` user has left, such as `left` or `timeout`, if the service knows.
     reason: str | None = None
+    #: The last contact with her, as in her status. After a broken connection it is before `at`.
+    last_seen: int | None = None
 
 
 class Gone(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +77,19 @@ class Gone(msgspec.Struct, frozen=True, kw_only=True):
     left_at: int | None = None
 
 
+class Back(msgspec.Struct, frozen=True, kw_only=True):
+    """A trigger of `when_back` has fired. It may arrive late, or again."""
+
+    type: ClassVar[Literal["presence.back"]] = "presence.back"
+
+    id: str
+    namespace: str
+    #: None if the trigger has waited for anybody in a room.
+    user: str | None = None
+    #: Without `room:`. None if the trigger has waited until the user uses a device.
+    room: str | None = None
+
+
 class OtherNamespace(msgspec.Struct, frozen=True):
     """A genuine webhook about another tenant. Answer it with 2xx, or it comes again."""
 
@@ -91,12 +106,17 @@ class _GoneBody(msgspec.Struct, frozen=True, tag=Gone.type):
     data: Gone
 
 
-_BODY: Final[msgspec.json.Decoder[_StatusBody | _GoneBody]] = msgspec.json.Decoder(
-    _StatusBody | _GoneBody
-)
+class _BackBody(msgspec.Struct, frozen=True, tag=Back.type):
+    data: Back
 
 
-def read(keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float) -> StatusChange | Gone:
+_Body = _StatusBody | _GoneBody | _BackBody
+_BODY: Final[msgspec.json.Decoder[_Body]] = msgspec.json.Decoder(_Body)
+
+
+def read(
+    keys: Sequence[bytes], headers: Headers, body: bytes, now_s: float
+) -> StatusChange | Gone | Back:
     """Return the notification of a request that one of the keys has signed.
 
     Raises:

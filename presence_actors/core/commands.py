@@ -17,6 +17,7 @@ __all__ = [
     "AccessCommand",
     "AmendIntent",
     "ChangeGroup",
+    "ChangeStatuses",
     "CheckAccess",
     "Choose",
     "ClearActivity",
@@ -39,6 +40,7 @@ __all__ = [
     "RevokeToken",
     "SetActivity",
     "ShareLastSeen",
+    "UserCommand",
     "WalkCommand",
     "WhenGone",
     "Withdraw",
@@ -91,6 +93,16 @@ class AmendIntent(msgspec.Struct, frozen=True, tag=True):
     change: Amend | Intent
 
 
+class ChangeStatuses(msgspec.Struct, frozen=True, tag=True):
+    """Change the status in the intents of users. Keep their texts, and skip the invisible ones."""
+
+    users: list[UserId]
+    #: `away`, `dnd`, or empty for none.
+    status: str
+    #: When the status ends.
+    until: WallMs | None = None
+
+
 class ReadIntent(msgspec.Struct, frozen=True, tag=True):
     """Ask for a user's intent."""
 
@@ -118,7 +130,8 @@ class ClearActivity(msgspec.Struct, frozen=True, tag=True):
 class WhenGone(msgspec.Struct, frozen=True, tag=True):
     """Have one webhook posted once a user has been gone from a room for `after_ms`.
 
-    Without a room she must be offline. Without a user the room must be empty.
+    Without a room she must be offline. Without a user the room must be empty. With `is_back`, the
+    webhook is posted as soon as she is in the room, she uses a device, or the room has anybody.
     """
 
     id: str
@@ -128,6 +141,7 @@ class WhenGone(msgspec.Struct, frozen=True, tag=True):
     after_ms: int = 15_000
     #: Whether to end the trigger instead. A webhook that is on its way still arrives.
     cancels: bool = False
+    is_back: bool = False
 
 
 class Publish(msgspec.Struct, frozen=True, tag=True):
@@ -283,5 +297,5 @@ AccessCommand = (
 )
 IntentCommand = Choose | AmendIntent | ReadIntent
 WalkCommand = FindSources | FindHidden
-_UserCommand = Kick | IntentCommand | Publish | Withdraw | Forget | Explain
-Command = _UserCommand | WalkCommand | AccessCommand | WhenGone | GroupCommand
+UserCommand = Kick | IntentCommand | Publish | Withdraw | Forget | Explain
+Command = UserCommand | WalkCommand | AccessCommand | WhenGone | GroupCommand | ChangeStatuses

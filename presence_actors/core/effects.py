@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from presence_actors.core.attention import Attention
 from presence_actors.core.commands import Privacy
 from presence_actors.core.explanation import Standing
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
@@ -98,6 +99,8 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     as_of: WallMs | None = None
     #: For `offline`: why her last session ended, if that is known.
     reason: str | None = None
+    #: For `offline`: as in her status.
+    last_seen: WallMs | None = None
 
 
 class NotifyGone(msgspec.Struct, frozen=True, tag=True, kw_only=True):
@@ -118,6 +121,8 @@ class NotifyGone(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     at: WallMs
     #: For consoles, as in `ListedTrigger`.
     is_unseen: bool = False
+    #: Whether the trigger has waited for an arrival. Then `at` is the time of this attempt.
+    is_back: bool = False
 
 
 class Save(msgspec.Struct, frozen=True, tag=True):
@@ -234,6 +239,8 @@ class Answer(msgspec.Struct, frozen=True, tag=True):
     stale: bool = False
     #: The error, if the query was refused.
     refusal: Err | None = None
+    #: In place of `users`, if the query asks for it.
+    attention: list[Attention] = []
 
 
 class CommandResult(msgspec.Struct, frozen=True, tag=True):

@@ -14,8 +14,8 @@ The epoch of an intent's row has two parts, which merges between replicas compar
 * The server time at which the user made the intent. The gateway sets it on arrival, so a delay on
   the way to a replica does not make an intent look newer.
 
-An *amendment* changes only the text or the emoji, and copies the status from an intent that may be
-outdated. It takes that intent's epoch plus one, so it loses to whatever that intent loses to.
+An *amendment* changes only the texts or only the status, and copies the rest from an intent that
+may be outdated. Its epoch is just above that intent's, so it loses to whatever that one loses to.
 """
 
 from __future__ import annotations

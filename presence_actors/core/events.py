@@ -281,6 +281,9 @@ class QueryReceived(msgspec.Struct, frozen=True, tag=True):
     #: The client's token and permits. Without an identity, the query may see everything.
     identity: Identity | None = None
     permits: tuple[Permit, ...] = ()
+    #: Whether to answer with the users' attention, and whether with that of invisible ones too.
+    attention: bool = False
+    reveals_invisible: bool = False
 
 
 class QueryDropped(msgspec.Struct, frozen=True, tag=True):

@@ -470,7 +470,7 @@ def _triggers(answered: Mapping[NodeName, SeatReport]) -> list[ExplainedTrigger]
         (one for report in answered.values() for one in report.triggers),
         key=lambda one: (one.set_at, one.outcome is not None, one.waits_for != Wait.SENDER),
     )
-    return [*{(one.id, one.room): one for one in found}.values()]
+    return [*{(one.id, one.room, one.is_back): one for one in found}.values()]
 
 
 def _special_case(

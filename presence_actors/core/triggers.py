@@ -39,6 +39,7 @@ class Wait(enum.StrEnum):
 
     WEBHOOK = "webhook"
     LEAVE = "leave"
+    ARRIVAL = "arrival"
     AFTER = "after"
     CONTACT = "contact"
     RETURNS = "returns"
@@ -50,6 +51,7 @@ class Wait(enum.StrEnum):
 _WAITS: dict[str, str] = {
     Wait.WEBHOOK: "a start with --webhook, without which it cannot be posted",
     Wait.LEAVE: "a leave",
+    Wait.ARRIVAL: "an arrival",
     Wait.AFTER: "the end of its `after`",
     Wait.CONTACT: "contact with a silent server",
     Wait.RETURNS: "the chance of lost clients to return",
@@ -86,7 +88,7 @@ class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
     set_at: WallMs
     #: Where it was set, and so whose receiver gets the webhook.
     zone: str
-    #: webhook (its zone has none), leave, after, contact, returns, shard, sender or receiver.
+    #: A `Wait`.
     waits_for: str
     #: Why and when she left, as the webhook would say now.
     reason: str | None
@@ -95,6 +97,8 @@ class ListedTrigger(msgspec.Struct, frozen=True, kw_only=True):
     due_at: WallMs | None = None
     #: Whether it counts although no leave from its room is known, as with a misspelt room.
     is_unseen: bool = False
+    #: Whether it waits for the opposite: that she is there, or that the room has anybody.
+    is_back: bool = False
 
     @property
     def is_notable(self) -> bool:
@@ -124,6 +128,8 @@ class TriggerQuestion(msgspec.Struct, frozen=True, omit_defaults=True):
     start: Place = ("", "")
     #: Whether to leave out all but those that hint at a mistake.
     only_notable: bool = False
+    #: A gateway of release 0.5.0 does not, and would list those as waiting for a leave.
+    knows_back: bool = False
 
 
 class TriggerSlice(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -194,6 +194,13 @@ _SEARCH: Final = Parameter(
 )
 _LATEST: Final = Parameter("limit", schemas.LIMIT, f"How many; up to {RECENT_PER_TENANT_MAX}.")
 _REASON: Final = Parameter("reason", schemas.TEXT, "The reason to show to the user.")
+_TRIGGER_NAMES: Final = (
+    Parameter("user", schemas.ID, "The trigger's user, if it has one."),
+    Parameter("room", schemas.ROOM, "The trigger's room, if it has one."),
+)
+_IDS: Final = Parameter(
+    "ids", schemas.array(schemas.ID, QUERY_TOPICS_MAX), _NAMES.format("Users"), required=True
+)
 _VSN: Final = Parameter(
     "vsn", schemas.STRING | {"enum": ["1.0.0", "2.0.0"]}, "The format of frames."
 )
@@ -242,18 +249,28 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         {200: ("The users.", queries.Users)} | _QUERIED,
         details="The URL may have 48 kB, but many proxies allow only 8 kB.",
         scope=Scope.READ,
-        query=(
-            Parameter(
-                "ids",
-                schemas.array(schemas.ID, QUERY_TOPICS_MAX),
-                _NAMES.format("Users"),
-                required=True,
-            ),
-            *_POLL,
-        ),
+        query=(_IDS, *_POLL),
         permits=True,
         strict=False,
         handler=queries.statuses,
+    ),
+    ApiRoute(
+        "GET /v1/attention",
+        "Get whether users are using a device, whatever status they have chosen.",
+        {200: ("The users.", queries.Attentions)} | _USUAL,
+        details="Unlike the other reads, it always needs its scope.",
+        scope=Scope.READ,
+        query=(
+            _IDS,
+            Parameter(
+                "reveal",
+                schemas.FLAG,
+                "true: invisible users count like all others. Needs the scope "
+                f"`{Scope.INTENT}` or `{Scope.EXPLAIN}` too.",
+            ),
+        ),
+        strict=False,
+        handler=queries.attention,
     ),
     ApiRoute(
         f"GET {EVENTS}",
@@ -378,7 +395,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "End all current sessions of a user.",
         {200: ("The sessions are being ended.", commands.Kicked)} | _USUAL,
         details="A kick waits for up to an hour for a gateway behind a partition, and then spares "
-        "the sessions that have started since. With `revoke`, watchers see the reason `left`.",
+        "the sessions that have started since.",
         scope=Scope.KICK,
         revokes=True,
         query=(
@@ -437,6 +454,15 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         or_own=True,
         handler=commands.clear_intent,
     ),
+    ApiRoute(
+        "PATCH /v1/intents",
+        "Change the status in the intents of many users. Texts and `invisible` stay.",
+        {200: ("The intents are saved.", commands.StatusesChanged)} | _USUAL | _errors(413),
+        scope=Scope.INTENT,
+        body=http_bodies.IntentsBody,
+        work=5,
+        handler=commands.change_statuses,
+    ),
     # Activities.
     ApiRoute(
         "PUT /v1/users/{user}/activities/{activity}",
@@ -471,11 +497,25 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
         "Cancel a trigger. Give the user and the room with which it was set.",
         {200: ("The trigger is not armed.", triggers.TriggerCancelled)} | _USUAL,
         scope=Scope.TRIGGER,
-        query=(
-            Parameter("user", schemas.ID, "The trigger's user, if it has one."),
-            Parameter("room", schemas.ROOM, "The trigger's room, if it has one."),
-        ),
+        query=_TRIGGER_NAMES,
         handler=triggers.cancel,
+    ),
+    ApiRoute(
+        "PUT /v1/triggers/{trigger}/back",
+        "Have one webhook posted once a user is in a room or uses a device, or a room has anybody.",
+        {200: ("The trigger is saved.", triggers.BackSet)} | _USUAL | _errors(413),
+        details="It counts against the same limits as the other triggers.",
+        scope=Scope.TRIGGER,
+        body=http_bodies.BackBody,
+        handler=triggers.set_back,
+    ),
+    ApiRoute(
+        "DELETE /v1/triggers/{trigger}/back",
+        "Cancel such a trigger. Give the user and the room with which it was set.",
+        {200: ("The trigger is not armed.", triggers.TriggerCancelled)} | _USUAL,
+        scope=Scope.TRIGGER,
+        query=_TRIGGER_NAMES,
+        handler=triggers.cancel_back,
     ),
     ApiRoute(
         "GET /v1/triggers",

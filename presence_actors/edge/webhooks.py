@@ -44,16 +44,23 @@ _MS_PER_SECOND: Final = 1_000
 def body_of(notify: Notify | NotifyGone) -> bytes:
     """Return the request body. Equal notifications have equal bodies."""
     at = dt.datetime.fromtimestamp(notify.at / 1_000, dt.UTC)
+    if isinstance(notify, Notify):
+        kind, data = "presence.status", _status_data(notify)
+    elif notify.is_back:
+        kind, data = "presence.back", _names(notify)
+    else:
+        kind, data = "presence.gone", _gone_data(notify)
     return msgspec.json.encode(
         {
-            "type": "presence.status" if isinstance(notify, Notify) else "presence.gone",
+            "type": kind,
             "timestamp": at.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-            "data": _status_data(notify) if isinstance(notify, Notify) else _gone_data(notify),
+            "data": data,
         }
     )
 
 
 def _status_data(notify: Notify) -> dict[str, object]:
+    goodbye = {"reason": notify.reason, "last_seen": notify.last_seen}
     return {
         "namespace": notify.namespace,
         "user": notify.user,
@@ -63,18 +70,20 @@ def _status_data(notify: Notify) -> dict[str, object]:
         "number": notify.number,
         "at": notify.at,
         **({} if notify.as_of is None else {"as_of": notify.as_of}),
-        **({"reason": notify.reason} if notify.status == UserStatus.OFFLINE else {}),
+        **(goodbye if notify.status == UserStatus.OFFLINE else {}),
     }
 
 
 def _gone_data(notify: NotifyGone) -> dict[str, object]:
+    return {**_names(notify), "reason": notify.reason, "left_at": notify.left_at}
+
+
+def _names(notify: NotifyGone) -> dict[str, object]:
     return {
         "id": notify.trigger,
         "namespace": notify.namespace,
         "user": notify.user,
         "room": notify.room,
-        "reason": notify.reason,
-        "left_at": notify.left_at,
     }
 
 

@@ -20,6 +20,7 @@ from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.rules import (
     ACTIVITY,
+    BACK,
     HIDDEN_FROM,
     HIDES,
     MEMBER,
@@ -358,6 +359,7 @@ def _kind_of_rule(kind: object) -> str:
         MEMBER: "member",
         REVOKED: "revocation",
         TRIGGER: "trigger",
+        BACK: "trigger",
     }
     return next((word for start, word in words.items() if str(kind).startswith(start)), "rule")
 

@@ -16,6 +16,7 @@ from msgspec import UNSET, UnsetType
 
 from presence_actors.config import parse_duration
 from presence_actors.core.commands import (
+    ChangeStatuses,
     Hide,
     Publish,
     Revoke,
@@ -33,6 +34,7 @@ from presence_actors.core.limits import (
     HTTP_LEASE_MS_MAX,
     HTTP_LEASE_MS_MIN,
     ID_CHARACTERS_MAX,
+    QUERY_TOPICS_MAX,
     ROOMS_PER_SESSION_MAX,
     TEXT_CHARACTERS_MAX,
 )
@@ -55,18 +57,22 @@ from presence_actors.wire.validation import (
 )
 
 __all__ = [
+    "STATUSES_OF_MANY",
     "TOKEN_ID_CHARACTERS_MAX",
     "ActivityBody",
+    "BackBody",
     "BlocksBody",
     "HeartbeatBody",
     "IntentBody",
     "IntentChangeBody",
+    "IntentsBody",
     "LastSeenFor",
     "PresenceBody",
     "PrivacyBody",
     "RevocationBody",
     "TriggerBody",
     "activity_of",
+    "back_of",
     "blocks_of",
     "change_of",
     "decode_body",
@@ -79,6 +85,7 @@ __all__ = [
     "ref_of",
     "revocation_of",
     "session_named",
+    "statuses_of",
     "trigger_of",
     "watcher_of",
     "without_mark",
@@ -87,6 +94,7 @@ __all__ = [
 Body = TypeVar("Body", bound=msgspec.Struct)
 LastSeenFor = Literal["everybody", "nobody"]
 
+STATUSES_OF_MANY: Final = ("online", "away", "dnd")
 _REF_CHARACTERS: Final = 16
 TOKEN_ID_CHARACTERS_MAX: Final = 256
 #: The start of `msgspec`'s error for an unknown field.
@@ -137,6 +145,16 @@ class IntentChangeBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     emoji: str | UnsetType = UNSET
 
 
+class IntentsBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A status for many users. `online` stands for none. Its expiry ends no text."""
+
+    users: list[str]
+    status: str
+    #: The expiry: either a time (`until`) or a duration such as `10h` (`for`).
+    until: int | None = None
+    lasting: str | None = msgspec.field(default=None, name="for")
+
+
 class ActivityBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """What a user is doing. It needs an end within 30 days: a time (`until`) or a span (`for`)."""
 
@@ -155,6 +173,14 @@ class TriggerBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     room: str | UnsetType = UNSET
     #: For how long, with a unit.
     after: str = "15s"
+
+
+class BackBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The arrival to await: of a user in a room or at a device, or of anybody in a room."""
+
+    # Null is refused, as in `TriggerBody`.
+    user: str | UnsetType = UNSET
+    room: str | UnsetType = UNSET
 
 
 class BlocksBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -294,6 +320,31 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
     return cast("Intent", decode_client(encode_client(intent)))
 
 
+def statuses_of(body: IntentsBody, wall: WallMs) -> ChangeStatuses:
+    """Convert a body to a `ChangeStatuses` command.
+
+    Raises:
+        FrameRefused: The body is invalid.
+    """
+    if body.status not in STATUSES_OF_MANY:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"status = {body.status[:40]!r}: give away, dnd, or online for none; "
+            "set invisible for each user by herself",
+        )
+    if not body.users:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "users is empty; name at least one")
+    if len(body.users) > QUERY_TOPICS_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"{len(body.users)} users; at most {QUERY_TOPICS_MAX} are allowed"
+        )
+    intent = Intent(status=body.status, until=_end_of(body, wall))
+    decode_client(encode_client(intent))  # Refuses a time in another unit.
+    users = (user_id(name, what=f"users[{i}]") for i, name in enumerate(body.users))
+    until = WallMs(intent.until) if intent.chosen and intent.until is not None else None
+    return ChangeStatuses(list(dict.fromkeys(users)), intent.chosen, until)
+
+
 def activity_of(body: ActivityBody, user: UserId, name: str, wall: WallMs) -> SetActivity:
     """Convert a body to a `SetActivity` command.
 
@@ -308,7 +359,7 @@ def activity_of(body: ActivityBody, user: UserId, name: str, wall: WallMs) -> Se
     return SetActivity(user, activity_name(name), body.data, WallMs(until), body.offline)
 
 
-def _end_of(body: IntentBody | ActivityBody, wall: WallMs) -> int | None:
+def _end_of(body: IntentBody | IntentsBody | ActivityBody, wall: WallMs) -> int | None:
     if body.lasting is None:
         return body.until
     if body.until is not None:
@@ -328,6 +379,16 @@ def trigger_of(body: TriggerBody, name: str) -> WhenGone:
         None if body.room is UNSET else room_topic(body.room, what="room"),
         duration_ms_of("after", body.after),
     )
+
+
+def back_of(body: BackBody, name: str) -> WhenGone:
+    """Convert a body to the command for a trigger that waits for an arrival.
+
+    Raises:
+        FrameRefused: The body or the id is invalid.
+    """
+    command = trigger_of(TriggerBody(user=body.user, room=body.room), name)
+    return msgspec.structs.replace(command, after_ms=0, is_back=True)
 
 
 def change_of(body: IntentChangeBody) -> Amend:

@@ -211,6 +211,25 @@ CHANGES_WITH_GROUP = [
 ]
 
 
+#: The same version with a trigger for an arrival, and a status that ends before its text.
+QUIET_HOURS = IntentValue("dnd", "on leave", "", None, amended=AT, status_until=AT + 60_000)
+CHANGES_WITH_ARRIVALS = [
+    ShardChanges(
+        KEY,
+        [
+            record("eve", "intent", AT + 1, QUIET_HOURS),
+            triggers.armed(
+                triggers.trigger_key("default", "call-1", "eve", "room:table", is_back=True),
+                AT + 1,
+                triggers.TriggerValue(set_at=AT, zone="a"),
+            )._replace(stamp=(AT << 16) + 2, origin=W0),
+        ],
+        VersionVector({W0: (AT << 16) + 2}),
+        Sessions([], {}),
+    )
+]
+
+
 def as_changes(shards):
     """Return stored shards in the form of `CHANGES`."""
     return [

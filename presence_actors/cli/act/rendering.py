@@ -240,13 +240,16 @@ def _triggers(explanation: Explanation) -> Iterator[str]:
     )
     for one in explanation.triggers:
         where = "offline" if one.room is None else f"gone from {one.room}"
-        yield f"  {one.id}: {where} for {_span(one.after_ms)}; set {clock(one.set_at)}"
+        awaited = f"{where} for {_span(one.after_ms)}"
+        if one.is_back:
+            awaited = "back at a device" if one.room is None else f"back in {one.room}"
+        yield f"  {one.id}: {awaited}; set {clock(one.set_at)}"
         facts = [f"waits for {describe_wait(one.waits_for)}"]
         if one.outcome is not None:
             facts = [f"{_OUTCOMES.get(one.outcome, one.outcome)} {clock(one.ended_at)}"]
         if one.reason is not None:
             facts.append(f"left {clock(one.left_at) or 'in a restart'} ({one.reason})")
-        elif one.outcome != Outcome.CANCELLED and one.waits_for != Wait.LEAVE:
+        elif not one.is_back and one.outcome != Outcome.CANCELLED and one.waits_for != Wait.LEAVE:
             facts.append("not seen there since it was set")
         yield f"    {'; '.join(facts)}"
     yield ""

@@ -49,6 +49,8 @@ class Kind(enum.IntEnum):
     TRIGGER = enum.auto()
     #: The trigger of a forgotten user.
     NAMELESS = enum.auto()
+    #: A trigger that waits for an arrival.
+    BACK = enum.auto()
 
 
 _LaneName = tuple[Kind, str]

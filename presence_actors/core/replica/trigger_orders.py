@@ -20,6 +20,7 @@ from presence_actors.core.shared.triggers import (
     TriggerValue,
     armed,
     ended,
+    is_back,
     nameless,
     nameless_key,
     trigger_in,
@@ -110,7 +111,10 @@ class TriggerOrders:
             after_ms=order.after_ms,
             zone=zone_of(self._context.node),
         )
-        if order.is_repeat and forgotten_at > order.at:
+        is_erased = order.is_repeat and forgotten_at > order.at
+        if is_back(order.key) and (is_erased or (order.cancels and forgotten_at and not current)):
+            return None  # No record may name her, and no arrival is owed for her.
+        if is_erased:
             # The first copy may never have come, and the caller counts on the trigger all the same.
             return nameless(_ordered(order, order.at, value), forgotten_at)
         if order.cancels and current is None and forgotten_at:

@@ -66,11 +66,6 @@ class EndRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: Whether a kick also revokes the user's tokens.
     is_logout: bool = False
 
-    @property
-    def shown_reason(self) -> LeaveReason:
-        """The reason that watchers see. A logout is a goodbye, as after a revocation alone."""
-        return LeaveReason.LEFT if self.is_logout else LeaveReason(self.reason)
-
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(EndRequest)

@@ -17,6 +17,7 @@ kind                   in the topic of    meaning
                                           (`core.replica.records.erasure`)
 ``activity/NAME``      the user           An app server has set or cleared an activity
 ``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
+``back/...``           a user, or `ALL`   A trigger that waits for an arrival
 ``nameless/HASH``      `ALL`              What is left of the trigger of a forgotten user
 ``progress/ROOM``      a user, or `ALL`   Since when and how the user of triggers is gone
 ``member/ALICE``       a group            ALICE is or was a member (`core.shared.groups`)
@@ -85,6 +86,7 @@ from presence_actors.core.values import (
 __all__ = [
     "ACTIVITY",
     "ALL",
+    "BACK",
     "ERASED_BY",
     "FORGOTTEN",
     "HIDDEN_FROM",
@@ -143,6 +145,7 @@ FORGOTTEN: Final = "forgotten/"
 ERASED_BY: Final = "erased_by/"
 ACTIVITY: Final = "activity/"
 TRIGGER: Final = "trigger/"
+BACK: Final = "back/"
 NAMELESS: Final = "nameless/"
 PROGRESS: Final = "progress/"
 MEMBER: Final = "member/"
@@ -189,8 +192,8 @@ def is_revocation(row: Row) -> bool:
 
 
 def is_trigger(row: Row) -> bool:
-    """Return whether a durable record is a trigger, armed or ended."""
-    return row.key[2].startswith(TRIGGER)
+    """Return whether a durable record is a trigger for a leave or an arrival, armed or ended."""
+    return row.key[2].startswith((TRIGGER, BACK))
 
 
 def is_nameless(row: Row) -> bool:

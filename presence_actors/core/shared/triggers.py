@@ -3,6 +3,10 @@
 A trigger is a switch among the rules (`core.shared.rules`), of the kind `trigger/ROOM<1f>ID`. Its
 user is `ALL` if it waits for an empty room, and its room is empty if it waits for an `offline`.
 
+One that waits for an arrival has the kind `back/ROOM<1f>ID`, and the same value. Release 0.5.0
+stores a rule of a kind that it does not know, and never acts on it. Such a trigger has no progress,
+and is erased with its user.
+
 Like any rule it has its user's topic, so that a marker erases it.
 But it is stored in the shard of its *home*, the topic whose rows it depends on.
 
@@ -31,6 +35,7 @@ from presence_actors.core.ids import Topic, UserId, is_worker, keeps_progress
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.rules import (
     ALL,
+    BACK,
     NAMELESS,
     PROGRESS,
     TRIGGER,
@@ -50,6 +55,7 @@ __all__ = [
     "armed",
     "ended",
     "home_of",
+    "is_back",
     "is_owed",
     "last_contact_in",
     "nameless",
@@ -67,7 +73,7 @@ __all__ = [
 ]
 
 _SEPARATOR: Final = "\x1f"
-_IN_ROOMS: Final = (TRIGGER, PROGRESS)
+_IN_ROOMS: Final = (TRIGGER, BACK, PROGRESS)
 
 
 #: The outcome with which releases up to 0.5.0 ended a trigger whose webhook had failed for days.
@@ -95,9 +101,17 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(TriggerValue)
 
 
-def trigger_key(namespace: str, name: str, user: str | None, room: str | None) -> Key:
+def trigger_key(
+    namespace: str, name: str, user: str | None, room: str | None, *, is_back: bool = False
+) -> Key:
     """Return the key of a trigger. `name` is the app's id, and `room` a topic without namespace."""
-    return rule_key(namespace, user or ALL, f"{TRIGGER}{room or ''}{_SEPARATOR}{name}")
+    kind = BACK if is_back else TRIGGER
+    return rule_key(namespace, user or ALL, f"{kind}{room or ''}{_SEPARATOR}{name}")
+
+
+def is_back(key: Key) -> bool:
+    """Return whether a key is that of a trigger for an arrival."""
+    return key[2].startswith(BACK)
 
 
 def names_in(key: Key) -> tuple[str, UserId | None, str | None]:
@@ -106,7 +120,7 @@ def names_in(key: Key) -> tuple[str, UserId | None, str | None]:
     >>> names_in(trigger_key("default", "seat-1", None, "room:table"))
     ('seat-1', None, 'room:table')
     """
-    room, _, name = key[2].removeprefix(TRIGGER).partition(_SEPARATOR)
+    room, _, name = key[2].partition("/")[2].partition(_SEPARATOR)
     return name, None if key[1] == ALL else UserId(key[1]), room or None
 
 

@@ -52,6 +52,7 @@ __all__ = [
     "Call",
     "RequestRefused",
     "body_in_time",
+    "flag_of",
     "only",
     "raise_refusal",
     "refusal_of",
@@ -399,6 +400,18 @@ def only(
             )
         if name not in repeated and len(query.getall(name)) > 1:
             raise FrameRefused(ErrorCode.BAD_FRAME, f"the parameter {name} is given twice")
+
+
+def flag_of(query: MultiMapping[str], name: str) -> bool:
+    """Return the value of a parameter that is false by default.
+
+    Raises:
+        FrameRefused: The value is neither `true` nor `false`.
+    """
+    text = query.get(name, "false")
+    if text not in ("true", "false"):
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{name} = {text[:40]!r}: give true or false")
+    return text == "true"
 
 
 @contextlib.asynccontextmanager

@@ -12,7 +12,6 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
-from multidict import MultiMapping
 
 from presence_actors.core.commands import (
     AmendIntent,
@@ -36,7 +35,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.vocabulary import ErrorCode, Intent
-from presence_actors.edge.http.calls import Call, only
+from presence_actors.edge.http.calls import Call, flag_of, only
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import SystemClock
@@ -46,6 +45,7 @@ from presence_actors.wire.http_bodies import (
     HeartbeatBody,
     IntentBody,
     IntentChangeBody,
+    IntentsBody,
     LastSeenFor,
     PresenceBody,
     PrivacyBody,
@@ -60,6 +60,7 @@ from presence_actors.wire.http_bodies import (
     ref_of,
     revocation_of,
     session_named,
+    statuses_of,
     watcher_of,
 )
 from presence_actors.wire.http_headers import ISSUED_BEFORE_HEADER, time_in
@@ -95,11 +96,18 @@ class Chosen(msgspec.Struct, frozen=True):
     until: int | None
 
 
+class StatusesChanged(msgspec.Struct, frozen=True):
+    """The status that the named users have now, except the invisible ones."""
+
+    status: str
+    until: int | None
+
+
 async def kick(call: Call) -> web.Response:
     """End all sessions of a user, or the one that owns the entry with a ref."""
     query, ref = call.request.query, call.request.match_info.get("ref")
     only(query, known=("reason", "revoke"))
-    revokes = _flag_of(query, "revoke")
+    revokes = flag_of(query, "revoke")
     if revokes:
         call.require(Scope.REVOKE)
     if revokes and ref is not None:
@@ -116,18 +124,6 @@ def _made(call: Call) -> WallMs:
     """Return the time from which a duration in a command counts."""
     now = SystemClock().now().wall
     return min(now, call.made or now)
-
-
-def _flag_of(query: MultiMapping[str], name: str) -> bool:
-    """Return the value of a parameter that is false by default.
-
-    Raises:
-        FrameRefused: The value is neither `true` nor `false`.
-    """
-    text = query.get(name, "false")
-    if text not in ("true", "false"):
-        raise FrameRefused(ErrorCode.BAD_FRAME, f"{name} = {text[:40]!r}: give true or false")
-    return text == "true"
 
 
 async def get_intent(call: Call) -> web.Response:
@@ -159,6 +155,13 @@ async def set_intent(call: Call) -> web.Response:
 async def clear_intent(call: Call) -> web.Response:
     """Reset the intent of a user to the default."""
     return await _choose(call, call.user(), Intent())
+
+
+async def change_statuses(call: Call) -> web.Response:
+    """Change the status in the intents of many users."""
+    command = statuses_of(await call.body(IntentsBody), _made(call))
+    await call.run(command)
+    return answer(StatusesChanged(command.status, command.until))
 
 
 async def _choose(call: Call, user: UserId, intent: Intent) -> web.Response:

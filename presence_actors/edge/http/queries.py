@@ -16,9 +16,11 @@ import msgspec
 from aiohttp import HttpVersion11, web
 from multidict import MultiMapping
 
+from presence_actors.core.attention import Attention
 from presence_actors.core.commands import CheckAccess
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
+from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import (
     QUERY_ENTRIES_MAX,
@@ -36,6 +38,7 @@ from presence_actors.edge.http.calls import (
     TOKEN,
     Call,
     RequestRefused,
+    flag_of,
     only,
     raise_refusal,
 )
@@ -59,7 +62,18 @@ from presence_actors.wire.validation import (
     split_watched,
 )
 
-__all__ = ["Rooms", "Stale", "Users", "limit_of", "room", "rooms", "statuses", "stream"]
+__all__ = [
+    "Attentions",
+    "Rooms",
+    "Stale",
+    "Users",
+    "attention",
+    "limit_of",
+    "room",
+    "rooms",
+    "statuses",
+    "stream",
+]
 
 #: The longest wait of a long poll, shorter than the read timeout of proxies.
 _WAIT_MS_MAX: Final = 55_000
@@ -87,6 +101,12 @@ class Users(msgspec.Struct, frozen=True):
 
     users: list[StatusFrame]
     cursor: str | None
+
+
+class Attentions(msgspec.Struct, frozen=True):
+    """The attention of the requested users, in request order."""
+
+    users: list[Attention]
 
 
 class Rooms(msgspec.Struct, frozen=True):
@@ -144,6 +164,17 @@ async def statuses(call: Call) -> web.Response:
         return _too_stale("the users", "partial" if oldest else "starting", oldest)
     body = Users([*map(with_certain, result.users)], result.cursor)
     return _conditional_response(call.request, body, _tag(result.users))
+
+
+async def attention(call: Call) -> web.Response:
+    """Answer with whether users are using a device. No user may ask that about another."""
+    call.require(Scope.READ)
+    only(call.request.query, known=("ids", "reveal"), repeated=("ids",))
+    reveals = flag_of(call.request.query, "reveal")
+    if reveals and Scope.EXPLAIN not in call.identity.scopes:
+        call.require(Scope.INTENT)
+    options = _Options(attention=True, reveals_invisible=reveals)
+    return answer(Attentions((await _query(call, [], _users_of(call.request), options)).attention))
 
 
 async def _query(call: Call, topics: list[str], users: list[UserId], options: _Options) -> Answer:
@@ -316,11 +347,13 @@ class _EventConn(TransportConn):
 class _Options(msgspec.Struct, frozen=True, kw_only=True):
     """The fields of `QueryReceived` that the parameters set."""
 
-    cursor: str | None
-    wait_ms: int
-    max_staleness_ms: int | None
-    limit: int
-    after: str
+    cursor: str | None = None
+    wait_ms: int = 0
+    max_staleness_ms: int | None = None
+    limit: int = QUERY_ENTRIES_MAX
+    after: str = ""
+    attention: bool = False
+    reveals_invisible: bool = False
 
 
 def _options_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()) -> _Options:

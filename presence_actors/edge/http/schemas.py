@@ -10,6 +10,7 @@ from typing import Final
 
 from presence_actors.core import limits
 from presence_actors.core.attempts import Refusal, Webhook
+from presence_actors.core.attention import Attention
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
@@ -138,6 +139,13 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     Failure: _meanings(
         target="For a missing permission: the topic in which `action` is forbidden."
     ),
+    Attention: _meanings(
+        state="`unknown` if she uses no device that is in contact, but may have another: behind a "
+        "silent server, or on its way back after a restart.",
+        devices="The kinds of device that she is using.",
+        idle_devices="The other kinds that have a session.",
+        since="If `idle`, her last use; if `offline`, her last contact. Null if it is not known.",
+    ),
     TriggerCancelled: _meanings(ended="Whether this call has ended an armed trigger."),
     Refusal: _meanings(
         count="How often this gateway has refused the same, from `first_at` to `at`.",
@@ -156,6 +164,7 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     **dict.fromkeys(
         (ListedTrigger, ExplainedTrigger),
         _meanings(
+            is_back="Whether it waits for an arrival, and not for a leave.",
             due_at="When its `after` is over, if she is gone and stays away.",
             is_unseen="Whether it counts although no leave from its room is known.",
         ),
@@ -183,6 +192,11 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         "status": {"enum": ["online", *(status.value for status in IntentStatus)]},
         **_END,
     },
+    http_bodies.IntentsBody: {
+        "users": array(ID, limits.QUERY_TOPICS_MAX),
+        "status": {"enum": [*http_bodies.STATUSES_OF_MANY]},
+        **_END,
+    },
     http_bodies.ActivityBody: {
         **_END,
         "data": _details(limits.ACTIVITY_BYTES_MAX),
@@ -200,6 +214,7 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     Group: _meanings(certain="Whether the list of members and all their statuses are confirmed."),
     MembersBody: {"members": _MEMBERS},
     MembersChangeBody: {"add": _MEMBERS, "remove": _USERS},
+    http_bodies.BackBody: {"user": ID, "room": ROOM},
     http_bodies.BlocksBody: {"add": _WATCHERS, "remove": _WATCHERS},
     http_bodies.RevocationBody: {
         "user": ID,
@@ -212,18 +227,22 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
         "exp": _CLAIMED_TIME,
     },
 }
+_ONE_END: Final[Schema] = {
+    "not": {"required": ["until", "for"], "properties": {"until": MOMENT, "for": STRING}}
+}
+_ANY_NAME: Final[Schema] = {"anyOf": [{"required": ["user"]}, {"required": ["room"]}]}
 #: Which fields of a body go together.
 COMBINATIONS: Final[dict[type, Schema]] = {
-    http_bodies.IntentBody: {
-        "not": {"required": ["until", "for"], "properties": {"until": MOMENT, "for": STRING}}
-    },
+    http_bodies.IntentBody: _ONE_END,
+    http_bodies.IntentsBody: _ONE_END,
     http_bodies.ActivityBody: {
         "oneOf": [
             {"required": ["until"], "properties": {"until": MOMENT}},
             {"required": ["for"], "properties": {"for": STRING}},
         ]
     },
-    http_bodies.TriggerBody: {"anyOf": [{"required": ["user"]}, {"required": ["room"]}]},
+    http_bodies.TriggerBody: _ANY_NAME,
+    http_bodies.BackBody: _ANY_NAME,
     http_bodies.BlocksBody: {
         "not": {"properties": {"add": {"maxItems": 0}, "remove": {"maxItems": 0}}}
     },

@@ -228,6 +228,7 @@ export function webhookLine(webhook) {
 function triggerState(trigger) {
   const { user, room, outcome, waits_for: wait } = trigger
   if (outcome) return { accepted: "Fired, and accepted by your app", cancelled: "Cancelled" }[outcome] ?? outcome
+  if (wait === "arrival") return !user ? "Waits until somebody is in the room" : room ? "Waits for the user to join the room" : "Waits for the user to use a device"
   if (wait !== "leave") return `Waits for ${WAITS[wait] ?? wait}`
   return !user ? "Waits until the room is empty" : room ? "Waits for the user to leave the room" : "Waits for the user to go offline"
 }
@@ -237,11 +238,11 @@ export function triggerLine(trigger, hint = null) {
   const { id, user, room, outcome, reason, left_at: leftAt } = trigger
   const cause = trigger.is_unseen && trigger.waits_for !== "webhook" && hint
   const pill = outcome ? toned("plain", outcome) : trigger.waits_for === "webhook" ? toned("bad", "no webhook") :
-    cause ? toned("warn", "trigger counts") : trigger.waits_for === "leave" ? toned("good", "armed") : toned("plain", "counts")
-  return event(JSON.stringify([id, user, room]), trigger.ended_at ?? trigger.set_at, pill,
+    cause ? toned("warn", "trigger counts") : ["leave", "arrival"].includes(trigger.waits_for) ? toned("good", "armed") : toned("plain", "counts")
+  return event(JSON.stringify([id, user, room, trigger.is_back]), trigger.ended_at ?? trigger.set_at, pill,
     cause ? [neverSeen(trigger), cause] : triggerState(trigger), [
       ["trigger ", said("b", id), user && [" of ", userLink(user)], room && [" in ", roomLink(room)]],
-      `after ${duration(trigger.after_ms)}`,
+      trigger.is_back ? "on arrival" : `after ${duration(trigger.after_ms)}`,
       trigger.due_at && `due at ${moment(trigger.due_at)}`,
       reason === "erased" && !user && !room ? "its user was forgotten" : reason && `left ${leftAt ? moment(leftAt) : "in a restart"} (${reason})`,
       cause && triggerState(trigger).toLowerCase(),

@@ -44,7 +44,8 @@ KIT = {
     "Backend.read_webhook": _WEBHOOK,
     "Backend.read_any_webhook": _WEBHOOK,
     "Backend.statuses": [{"users": ["alice"]}],
-    "Backend.absent": [{"users": ["ivy"]}],
+    "Backend.attention": [{"users": ["ivy"], "reveal": False}],
+    "Backend.absent": [{"users": ["ivy"], "reveal": False}],
     "Backend.room": [{"room": "a"}],
     "Backend.read_rooms": [{"names": ["a"]}],
     "Backend.rooms": [{"prefix": "a"}],
@@ -57,6 +58,7 @@ KIT = {
     "Backend.triggers": [{"user": "alice"}, {"room": "a"}, {"id": "seat"}],
     "Backend.set_intent": _INTENTS,
     "Backend.update_intent": [{"user": "ivy", **_CHANGE}],
+    "Backend.update_intents": [{"users": ["alice", "ivy"], "status": "dnd", "until": "$soon"}],
     "Backend.set_activity": [
         {"user": "ivy", "name": "game", "data": {"n": 1}, "until": "$soon", "offline": False}
     ],
@@ -83,6 +85,8 @@ KIT = {
     "Backend.forget": [{"user": "nobody"}],
     "Backend.when_gone": [{"id": "new", "user": "alice", "room": "a", "after_s": 3_600}],
     "Backend.cancel_when_gone": [_TRIGGER],
+    "Backend.when_back": [{"id": "new", "user": "bob", "room": "c"}],
+    "Backend.cancel_when_back": [_TRIGGER],
 }
 KIT_ONLY_IN_TYPESCRIPT = {
     "Backend": [{"urls": "$url", "key": "$key", "namespace": "$namespace", "fetch": "$fetch"}],

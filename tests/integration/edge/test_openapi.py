@@ -65,6 +65,11 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("patch", "/v1/groups/{group}/members"): ("/v1/groups/staff/members", {"add": {"ann": "Ann"}}),
     ("get", "/v1/rooms"): ("/v1/rooms", None),
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
+    ("get", "/v1/attention"): ("/v1/attention?ids=alice", None),
+    ("options", "/v1/attention"): ("/v1/attention", None),
+    ("patch", "/v1/intents"): ("/v1/intents", {"users": ["bob"], "status": "dnd"}),
+    ("put", "/v1/triggers/{trigger}/back"): ("/v1/triggers/seat/back", {"user": "bob"}),
+    ("delete", "/v1/triggers/{trigger}/back"): ("/v1/triggers/seat/back?user=bob", None),
     ("get", "/v1/events"): ("/v1/events?topics=lobby", None),
     ("get", "/v1/online"): ("/v1/online", None),
     ("get", "/v1/online/count"): ("/v1/online/count", None),
@@ -343,6 +348,9 @@ async def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> N
         await get("/v1/users?ids=alice,nobody", "/v1/users")
         await get("/v1/topics?names=lobby,yard,nowhere", "/v1/topics")
         await get("/v1/rooms?limit=1", "/v1/rooms", Authorization="Bearer dev-server:x")
+        await get(
+            "/v1/attention?ids=alice,nobody", "/v1/attention", Authorization="Bearer dev-server:x"
+        )
         await get("/v1/stats", "/v1/stats")
         await get("/readyz", "/readyz")
         await get("/v1/explain?user=alice", "/v1/explain", Authorization="Bearer dev-server:x")

@@ -120,3 +120,19 @@ def test_0_5_keeps_the_trigger_of_a_forgotten_user_for_this_release_to_post(mach
     nobody = {"user": None, "room": None, "left_at": None}
     erased = {"id": "seat", "namespace": "default", "reason": "erased", **nobody}
     assert machine.posted() == {"seat": erased}
+
+
+def test_0_5_keeps_a_trigger_for_an_arrival_and_never_takes_it_for_a_leave(machine, tmp_path):
+    old, quick = source_of(RELEASE, tmp_path), "--times=quick"
+    with machine.serving(ROOT, quick) as (_, backend):
+        backend.when_back("at a device", user="ann")
+        backend.when_back("at the table", user="ann", room="table")
+    with machine.serving(old, quick) as (url, backend):
+        backend.when_gone("gone", user="ann", room="table", after_s=5)
+        visit(url, "ann")
+        until(machine.posted, within_s=AFTER_S, what="the old release posts triggers")
+        assert [one.id for one in backend.triggers() if one.id != "gone"] == []
+    assert [*machine.posted()] == ["gone"]
+    with machine.serving(ROOT, quick) as (url, _), connect(url, "dev:ann") as client:
+        client.join("table")
+        until(lambda: len(machine.posted()) == 3, within_s=10, what="both fire")

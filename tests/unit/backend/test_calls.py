@@ -26,7 +26,7 @@ from tests.project_files import ROOT
 
 KEY = "a secret of thirty-two characters"
 A, B = "http://a.invalid", "http://b.invalid"
-NOBODY = (200, {"users": [{"user": "x", "status": "offline"}]})
+NOBODY = (200, {"users": [{"user": "x", "status": "offline", "state": "offline"}]})
 BUSY = (503, {"code": "unavailable", "message": "busy"}, "1")
 HEADERS = ("Retry-After", "Presence-Time")
 
@@ -138,6 +138,9 @@ def test_each_route_for_app_servers_has_a_call(scripted):
         lambda: list(backend.rooms()),
         lambda: backend.when_gone("x", user="y"),
         lambda: backend.cancel_when_gone("x", user="y"),
+        lambda: backend.when_back("x", user="y"),
+        lambda: backend.cancel_when_back("x", user="y"),
+        lambda: backend.update_intents(["x"], status="dnd"),
         lambda: list(backend.triggers()),
         lambda: backend.read_rooms(["x"]),
         lambda: list(backend.changes(users=["x"])),

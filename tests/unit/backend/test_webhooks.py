@@ -5,9 +5,11 @@ import datetime as dt
 import json
 
 import pytest
+from msgspec.structs import replace
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from presence_actors.backend import Backend, StatusChange, WebhookRefused
+from presence_actors.backend import Back, Backend, StatusChange, WebhookRefused
+from presence_actors.core.effects import NotifyGone
 from presence_actors.edge.webhooks import body_of
 from presence_actors.errors import UsageError
 from tests.unit.edge.test_webhooks import NOTIFY
@@ -70,6 +72,17 @@ def test_the_kit_and_the_standard_library_agree(case):
         Webhook(OURS).verify(body, headers)
     with pytest.raises(WebhookRefused, match=cause):
         backend.read_any_webhook(headers, body)
+
+
+def test_the_kit_reads_an_arrival_and_a_last_contact():
+    names = {"namespace": "default", "user": "eve", "room": None}
+    back = NotifyGone(
+        shard=0, id="1", trigger="a", reason=None, left_at=None, at=7, is_back=True, **names
+    )
+    offline = replace(NOTIFY, status="offline", last_seen=5)
+    read = Backend(URL, webhook_key=OURS).read_any_webhook
+    arrival, change = (read(signed(OURS, body=one), one) for one in map(body_of, (back, offline)))
+    assert (arrival, arrival.type, change.last_seen) == (Back(id="a", **names), "presence.back", 5)
 
 
 def test_either_key_of_a_key_file_verifies():

@@ -48,6 +48,7 @@ from tests.golden.records import (
     CHANGES_IN_ZONES,
     CHANGES_V2,
     CHANGES_WITH_ACTIVITIES,
+    CHANGES_WITH_ARRIVALS,
     CHANGES_WITH_GROUP,
     CHANGES_WITH_HIDINGS,
     CHANGES_WITH_PROGRESS,
@@ -161,6 +162,15 @@ def test_a_file_with_triggers_opens_for_ever(tmp_path: Path) -> None:
     ]
     execute(path, "UPDATE rules SET user = 'bob' WHERE user = '007'")
     assert "invalid records: 1 trigger" in read_only(path).damage
+
+
+def test_a_file_with_an_arrival_and_the_end_of_a_status_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "arrivals.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    intent, trigger = shard.records
+    assert [shard] == CHANGES_WITH_ARRIVALS
+    assert decode_intent(intent.value).status_until == AT + 60_000
+    assert (names_in(trigger.key), is_on(trigger)) == (("call-1", "eve", "room:table"), True)
 
 
 def test_a_file_with_the_progress_of_triggers_opens_for_ever(tmp_path: Path) -> None:

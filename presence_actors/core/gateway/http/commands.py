@@ -13,6 +13,7 @@ has changed since, and dates what it writes by that time. To see what has change
 topics, and is refused without them.
 
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
+* `ChangeStatuses` amends the intents of many users, once it has loaded them all.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
 * `WhenGone` sets or cancels a trigger (`triggers`).
 * A `GroupCommand` changes or reads a group (`groups`).
@@ -28,7 +29,7 @@ arrives, and again when it moves, so an earlier act could look later and silentl
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -38,6 +39,7 @@ from crdt import Row, epoch_resume
 from presence_actors.core.commands import (
     AccessCommand,
     AmendIntent,
+    ChangeStatuses,
     CheckAccess,
     Choose,
     Explain,
@@ -51,6 +53,7 @@ from presence_actors.core.commands import (
     ReadIntent,
     ReadPrivacy,
     Revoke,
+    UserCommand,
     WalkCommand,
     WhenGone,
     Withdraw,
@@ -81,6 +84,7 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import (
+    EndRequest,
     end_request_row,
     end_requests_for,
     end_requests_in,
@@ -119,6 +123,13 @@ class _Written:
     result: CommandResult
     missing: int
     session: SessionKey | None = None
+
+
+def _was_kicked(row: Row | None, requests: Iterable[EndRequest]) -> bool:
+    """Return whether a kick has ended an entry, and bars its name. After a logout it may return."""
+    if row is None or row.live or (end := decode_end(row.value)).reason != LeaveReason.KICKED:
+        return False
+    return not any(one.is_logout and one.until >= (end.since or 0) for one in requests)
 
 
 class Commands:
@@ -267,7 +278,7 @@ class Commands:
 
     def _is_ready(self, waiting: _Waiting) -> bool:
         subscriptions = self._gateway.subscriptions
-        views = [subscriptions.get(topic) for topic in waiting.topics]
+        views = map(subscriptions.get, reversed(waiting.topics))  # The last one loads last.
         return all(view is not None and subscriptions.is_authoritative(view) for view in views)
 
     def _required_topics(self, event: ActRequested) -> list[Topic]:
@@ -277,6 +288,8 @@ class Commands:
             return self._rules.required_topics(event.namespace, command, is_repeat=is_repeat)
         if isinstance(command, WhenGone | GroupCommand):
             return []  # A trigger's replica decides, and a group may take longer to load.
+        if isinstance(command, ChangeStatuses):
+            return [user_topic(event.namespace, user) for user in command.users]
         if isinstance(command, WalkCommand) or (isinstance(command, Choose) and not is_repeat):
             return []  # A new intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
@@ -319,18 +332,20 @@ class Commands:
     def _execute(self, event: ActRequested, *, is_loaded: bool) -> None:
         if isinstance(event.act, AccessCommand):
             self._change_rules(event, event.act, is_loaded=is_loaded)
-            return
-        if isinstance(event.act, WalkCommand):
+        elif isinstance(event.act, WalkCommand):
             self._results.append(answer_walk(self._gateway, event, event.act))
-            return
-        if isinstance(event.act, GroupCommand):
-            self.groups.execute(event, event.act)
-            return
-        if isinstance(event.act, WhenGone):
+        elif isinstance(event.act, WhenGone):
             self.triggers.execute(event, event.act)
-            return
-        topic = user_topic(event.namespace, event.act.user)
-        match event.act:
+        elif isinstance(event.act, GroupCommand):
+            self.groups.execute(event, event.act)
+        elif isinstance(event.act, ChangeStatuses):
+            self._change_statuses(event, event.act, is_loaded=is_loaded)
+        else:
+            self._execute_for_user(event, event.act, is_loaded=is_loaded)
+
+    def _execute_for_user(self, event: ActRequested, act: UserCommand, *, is_loaded: bool) -> None:
+        topic = user_topic(event.namespace, act.user)
+        match act:
             case Kick() as command:
                 self._kick(event, command, topic)
             case Choose() | AmendIntent() | ReadIntent() as command:
@@ -385,6 +400,18 @@ class Commands:
                 registry.set_intent(topic, user, command.intent, made, request)
             else:
                 gateway.upstreams.of(topic).queue.confirm_saved(request)
+
+    def _change_statuses(
+        self, event: ActRequested, command: ChangeStatuses, *, is_loaded: bool
+    ) -> None:
+        if not is_loaded:
+            error = "this gateway has not loaded the intents of all these users yet; try again"
+            self._refuse(event, ErrorCode.UNAVAILABLE, error)
+            return
+        topics, age_ms = self._required_topics(event), self._age_ms(event)
+        for topic, user in zip(topics, command.users, strict=True):
+            self._gateway.registry.change_status(topic, user, command, age_ms)
+        self._await_save(event, topics, self._gateway.now.wall)
 
     def _kick(self, event: ActRequested, command: Kick, topic: Topic) -> None:
         if command.revoke:
@@ -560,9 +587,8 @@ class Commands:
             end_requests, topics, command.user, command.session, since=since
         )
         # Check the end request, too: the holder may be dead, or may not have received it yet.
-        if (matched is not None and matched.reason == LeaveReason.KICKED and since < now.wall) or (
-            row is not None and not row.live and decode_end(row.value).reason == LeaveReason.KICKED
-        ):
+        is_ending = matched is not None and matched.reason == LeaveReason.KICKED
+        if (is_ending and since < now.wall) or _was_kicked(row, end_requests):
             error = "this session was kicked; it cannot start again under the same name"
             self._refuse(event, ErrorCode.KICKED, error)
             return None

@@ -27,7 +27,7 @@ from presence_actors.core.ids import Namespace, NodeId, Topic, UserId, name_of, 
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.rules import HIDDEN_FROM, LAST_SEEN_PRIVATE, activities_in, is_on
-from presence_actors.core.shared.user_status import device_activities, intent_of
+from presence_actors.core.shared.user_status import device_activities
 from presence_actors.core.values import INTENT_KEY, decode_entry, decode_intent, entry_status
 from presence_actors.core.vocabulary import Identity, StatusFrame, UserStatus
 
@@ -154,11 +154,12 @@ def _intent(record: Row | None, wall: WallMs) -> ExplainedIntent | None:
     if record is None:
         return None
     value = decode_intent(record.value)
+    until = value.status_until or value.until
     return ExplainedIntent(
         status=value.status,
         text=value.text,
         emoji=value.emoji,
         made=shown_time(record),
-        until=value.until,
-        is_expired=intent_of([record], wall) != value,
+        until=until,
+        is_expired=until is not None and until <= wall,
     )

@@ -13,12 +13,14 @@ from typing import TypeVar
 import msgspec
 
 from crdt import VersionVector
+from presence_actors.core.attention import Attention
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.entries import checksum_of
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.access.quotas import account_of
 from presence_actors.core.gateway.clients.watchers import Watchers
+from presence_actors.core.gateway.http.attention import attention_of
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.lifted_blocks import redated_entries
 from presence_actors.core.gateway.topics.rooms import RoomView
@@ -185,6 +187,8 @@ class Queries:
         else:
             topics = [self._answer_topic(view, event, blocks) for view in rooms]
             statuses = [subscriptions.reporter.status(view, blocks) for view in users]
+        if event.attention:
+            return Answer(event.request, [], [], attention=self._attention(query, statuses, blocks))
         marked = [*map(subscriptions.reporter.marked, statuses)]
         # Gateways differ in the time of a mark, so the cursor has only its presence.
         doubt = [Doubt()] if marked != statuses else []
@@ -206,6 +210,21 @@ class Queries:
             self._deadlines.renew(event.request, query.until)
             return None
         return Answer(event.request, topics, statuses, cursor)
+
+    def _attention(
+        self, query: _Query, statuses: list[StatusFrame], blocks: Blocks | None
+    ) -> list[Attention]:
+        views = self._gateway.subscriptions.want_users(query.users)
+        reveals = query.event.reveals_invisible
+        return [
+            attention_of(
+                self._gateway,
+                view,
+                status,
+                reveals=reveals and blocks is not None and view.user not in blocks.hidden,
+            )
+            for view, status in zip(views, statuses, strict=True)
+        ]
 
     def _refusal(self, query: _Query) -> Err | None:
         """Return why a query is refused. A permission may end while the query waits."""

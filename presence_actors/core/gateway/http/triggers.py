@@ -26,7 +26,9 @@ class TriggerCommands:
     def execute(self, event: ActRequested, command: WhenGone) -> None:
         """Queue the order for a command, or refuse that."""
         gateway = self._gateway
-        key = trigger_key(event.namespace, command.id, command.user, command.room)
+        key = trigger_key(
+            event.namespace, command.id, command.user, command.room, is_back=command.is_back
+        )
         queue, refusal = gateway.upstreams.of(home_of(key)).queue, self._refusal(command)
         if refusal is None and len(queue.orders) >= COMMANDS_PENDING_MAX:
             error = f"{COMMANDS_PENDING_MAX} triggers already wait for a replica; try again"
@@ -50,7 +52,11 @@ class TriggerCommands:
         least_ms = self._gateway.knobs.margin_ms
         if not (command.user or command.room):
             return Err(code=ErrorCode.BAD_FRAME, message="a trigger needs a user, a room or both")
-        if command.cancels or least_ms <= command.after_ms <= TRIGGER_AFTER_MS_MAX:
+        if (
+            command.cancels
+            or command.is_back
+            or least_ms <= command.after_ms <= TRIGGER_AFTER_MS_MAX
+        ):
             return None
         error = (
             f"after is {command.after_ms / 1_000:.12g} s; give from {least_ms / 1_000:g} s, in "

@@ -5,9 +5,13 @@ The client gets `ok` once the record is saved (`core.replica.confirmations`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from msgspec.structs import replace
 
 from crdt import Key, Origin, Row, Stamp
+from presence_actors.core.commands import ChangeStatuses
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.epochs import (
     AMENDMENT,
@@ -31,6 +35,10 @@ __all__ = ["Intents", "intent_error"]
 
 _NO_INTENT_ALIAS = "online"
 _NO_INTENT = OwnIntent()
+_EMPTY = IntentValue("", "", "", None)
+#: What an amendment adds to the epoch. Each copies what it does not change, so a change of status
+#: would erase a text that is set at the same moment, unless it loses to that.
+_STATUS_STEP, _TEXT_STEP = 1, 2
 
 
 def intent_error(message: Intent) -> str | None:
@@ -53,6 +61,39 @@ def intent_row(key: Key, message: Intent, made: int, *, restated: bool = False) 
     )
     epoch = intent_epoch(int(message.status == IntentStatus.INVISIBLE), made)
     return Row(key, Stamp(0), Origin(""), epoch, 1, "", encode_value(value))
+
+
+def _choices(intent: IntentValue) -> IntentValue:
+    """Return only what an amendment copies."""
+    if not (intent.status or intent.text or intent.emoji):
+        return _EMPTY
+    kept = IntentValue(intent.status, intent.text, intent.emoji, intent.until)
+    return replace(kept, text_until=intent.text_until, status_until=intent.status_until)
+
+
+def _with_text(amend: Amend | Intent, before: IntentValue) -> IntentValue:
+    value = replace(before, **amend.changes)
+    if isinstance(amend, Amend):
+        return value
+    end = None if amend.until is None else WallMs(amend.until)
+    if value.status == IntentStatus.INVISIBLE:
+        return replace(value, text_until=end)
+    return IntentValue("", value.text, value.emoji, end)
+
+
+def _with_status(change: ChangeStatuses, before: IntentValue) -> IntentValue:
+    """Return an intent with another status. Its text ends when it would have ended."""
+    if before.status == IntentStatus.INVISIBLE:
+        return before
+    end, text_end = change.until, before.text_until or before.until
+    if not (before.text or before.emoji):
+        return _choices(IntentValue(change.status, "", "", end))
+    value = IntentValue(change.status, before.text, before.emoji, text_end)
+    if not change.status or end == text_end:
+        return value
+    if end is None or (text_end is not None and text_end < end):
+        return replace(value, until=end, text_until=text_end)
+    return replace(value, status_until=end)
 
 
 class Intents:
@@ -84,36 +125,44 @@ class Intents:
         value = intent_of(() if current is None else (current,), self._context.now.wall)
         if not (value.status or value.text or value.emoji):
             return _NO_INTENT
-        return OwnIntent(status=value.status, text=value.text, emoji=value.emoji, until=value.until)
+        until = value.status_until or value.until
+        return OwnIntent(status=value.status, text=value.text, emoji=value.emoji, until=until)
 
     def amend(self, topic: Topic, user: UserId, amend: Amend | Intent) -> None:
         """Send a replica the current intent with another text or emoji, unless that is later.
 
         An `Intent` that `keeps_hiding` also replaces the status and its end, except `invisible`.
         """
-        current, before = self._current(topic, user), self.own(topic, user)
-        made = self._ago(amend.age_ms)
+        self._amend(topic, user, amend.age_ms, partial(_with_text, amend), step=_TEXT_STEP)
+
+    def change_status(
+        self, topic: Topic, user: UserId, change: ChangeStatuses, age_ms: int
+    ) -> None:
+        """Like `amend`, for the status. As an amendment, it loses to any intent that we lack."""
+        self._amend(topic, user, age_ms, partial(_with_status, change), step=_STATUS_STEP)
+
+    def _amend(
+        self,
+        topic: Topic,
+        user: UserId,
+        age_ms: int,
+        change: Callable[[IntentValue], IntentValue],
+        *,
+        step: int,
+    ) -> None:
+        current, made, wall = self._current(topic, user), self._ago(age_ms), self._context.now.wall
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
         changed = (decode_intent(current.value).amended or made_at(current)) if current else 0
-        if amend.age_ms and max(changed, forgotten_at or 0) > made:
+        if age_ms and max(changed, forgotten_at or 0) > made:
             return
         if current is not None and self._subscriptions.markers.erases(current):
-            current, before = None, _NO_INTENT
-        own = replace(before, **amend.changes)
-        text_until_before = intent_of(filter(None, [current]), self._context.now.wall).text_until
-        text_until = text_until_before
-        if isinstance(amend, Intent):
-            end = None if amend.until is None else WallMs(amend.until)
-            if own.status == IntentStatus.INVISIBLE:
-                text_until = end
-            else:
-                own = replace(own, status="", until=end)
-        if (own, text_until) == (before, text_until_before):
+            current = None
+        before = _EMPTY if current is None else _choices(intent_of([current], wall))
+        if (value := change(before)) == before:
             return
         # An emptied intent ends now. By its epoch, it might be old enough to be dropped at once.
-        until = own.until if own.status or own.text or own.emoji else self._context.now.wall
-        value = IntentValue(own.status, own.text, own.emoji, until, amended=made)
-        value, holder = replace(value, text_until=text_until), AMENDMENT
+        until = value.until if value.status or value.text or value.emoji else wall
+        value, holder = replace(value, until=until, amended=made), AMENDMENT
         if current is None:
             epoch = intent_epoch(generation_of(forgotten_at), forgotten_at or 0)
         else:
@@ -123,7 +172,7 @@ class Intents:
                 value = replace(value, restated=decode_intent(current.value).restated)
                 holder = current.holder
         key = (topic, user, INTENT_KEY)
-        row = Row(key, Stamp(0), Origin(""), epoch + 1, 1, holder, encode_value(value))
+        row = Row(key, Stamp(0), Origin(""), epoch + step, 1, holder, encode_value(value))
         self._upstreams.of(topic).queue.write_durable(row)
 
     def date_repeat(self, topic: Topic, user: UserId, age_ms: int) -> Instant | None:

@@ -262,6 +262,7 @@ class Session:
         "told",
         "topic",
         "unconfirmed",
+        "used_at",
         "user",
         "waiting_text",
     )
@@ -314,6 +315,8 @@ class Session:
         self.ended: Mapping[Topic, int] = NO_TOPICS
         #: Whether the device has been unused for `auto_away_ms`.
         self.idle = False
+        #: Its last use. Only a native client reports that; for others, the last change of status.
+        self.used_at = since
         #: Whether the client has been dormant for long enough to show it; see `Heartbeats`.
         self.is_dormant = False
         #: The status that the user chose for all devices.
@@ -444,6 +447,11 @@ class Session:
         idle = (self.idle or self.is_dormant) and self.status == EntryStatus.ONLINE
         return EntryStatus.AWAY if idle else self.status
 
+    @property
+    def is_in_use(self) -> bool:
+        """Whether somebody is at the device. Unlike the status, this also tells under `dnd`."""
+        return not (self.idle or self.is_dormant or self.status == EntryStatus.AWAY)
+
     def row(self, topic: Topic, holder: NodeId) -> Row:
         """Return the entry as an unstamped row."""
         entry = self.entries[topic]
@@ -461,6 +469,7 @@ class Session:
             posted=posted,
             profile_at=entry.profile_at and max(entry.profile_at, shown_from),
             stays_visible=entry.stays_visible,
+            used_at=None if topic != self.topic or self.is_in_use else self.used_at,
         )
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)

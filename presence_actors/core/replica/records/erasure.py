@@ -37,7 +37,6 @@ from presence_actors.core.shared.rules import (
     has_ended,
     is_marker,
     is_rule,
-    is_trigger,
     rule_key,
 )
 from presence_actors.core.shared.triggers import nameless, nameless_key
@@ -202,7 +201,8 @@ class Erasure:
 
     def nameless_for(self, records: Iterable[Row]) -> dict[Key, Row]:
         """Return what takes the place of each erased trigger among these records."""
-        triggers = filter(is_trigger, records) if self.markers else ()
+        owed = (row for row in records if row.key[2].startswith(TRIGGER))  # No arrival is.
+        triggers = owed if self.markers else ()
         return {
             row.key: nameless(row, self.markers.latest_of(row.key) or WallMs(0))
             for row in filter(self.markers.erases, triggers)

@@ -8,13 +8,15 @@ from typing import Final, NamedTuple
 
 from crdt import Key, Row, VersionVector
 from crdt.hlc import stamp_wall
+from presence_actors.core.entries import IntentStatus
 from presence_actors.core.ids import unseen_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.webhooks.user_rows import UserRows, last_contact
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.rules import ALL, Markers
-from presence_actors.core.values import decode_end
+from presence_actors.core.shared.user_status import is_in_use
+from presence_actors.core.values import decode_end, entry_intent
 
 __all__ = ["Absences", "Leave", "Target", "is_of_status"]
 
@@ -85,6 +87,17 @@ class Absences:
         if live := [row for row in rows if row.live and not self._markers.ends(row)]:
             return max(live, key=lambda row: row.stamp)
         return _last_leave(rows)
+
+    def arrivals(self, target: Target) -> list[Row]:
+        """Return the entries by which she is in a room, or uses a device. `keep` gives none.
+
+        In her own topic they count only unless she `is_hidden`.
+        """
+        live = [row for row in self._rows(*target) if row.live and not self._markers.ends(row)]
+        if not is_of_status(target):
+            return live
+        shown = (row for row in live if entry_intent(row.status) != IntentStatus.INVISIBLE)
+        return [*filter(is_in_use, shown)]
 
     def _of_user(self, target: Target, wall: WallMs, *, was_there: bool) -> Row | Leave:
         """Look at her status. Hiding is a goodbye, and a hidden session leaves no trace."""

@@ -180,8 +180,9 @@ class Notifications:
             self._note_stage(delivery, now)
 
     def _note_intent(self, key: UserKey, intent: bytes, now: Now) -> None:
-        until = decode_intent(intent).until
-        if until is not None and until > now.wall:
+        value = decode_intent(intent)
+        until = next((at for at in (value.status_until, value.until) if at and at > now.wall), None)
+        if until is not None:
             self._intent_expiries.renew(key, Instant(now.instant + (until - now.wall)))
         else:
             self._intent_expiries.release(key)
@@ -354,7 +355,8 @@ class Notifications:
         if notice.is_farewell:
             sent = replace(sent, reason=LeaveReason.ERASED)
         elif sent.status == UserStatus.OFFLINE:
-            sent = replace(sent, reason=self._rows.goodbye(key, now.wall)[0])
+            reason, last_seen = self._rows.goodbye(key, now.wall)
+            sent = replace(sent, reason=reason, last_seen=self._rows.if_shared(key, last_seen))
         self._deliveries.send(key, notice, sent, now.instant)
 
     def _send_farewell(self, key: UserKey, farewell: Farewell, now: Now) -> None:

@@ -22,7 +22,7 @@ is worth.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, Protocol
@@ -36,12 +36,14 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Memory
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.webhooks.absences import Absences, Leave, Target, is_of_status
+from presence_actors.core.replica.webhooks.arrivals import Arrivals
 from presence_actors.core.replica.webhooks.log_reader import LogReader
 from presence_actors.core.replica.webhooks.nameless import NamelessTriggers
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.rules import (
     ALL,
+    BACK,
     NAMELESS,
     PROGRESS,
     TRIGGER,
@@ -57,6 +59,7 @@ from presence_actors.core.shared.triggers import (
     TriggerValue,
     absence_in,
     home_of,
+    is_back,
     is_owed,
     last_contact_in,
     progress_key,
@@ -77,7 +80,7 @@ _DROP_MS: Final = 2_000
 #: A stored time may be this many `drift_ms_max` too early: by the clocks of its writer and of its
 #: reader, and by a jump that was too small to be moved along.
 _DRIFTS: Final = 3
-_KINDS: Final = (TRIGGER, PROGRESS, NAMELESS)
+_KINDS: Final = (TRIGGER, BACK, PROGRESS, NAMELESS)
 _LOST: Final = LeaveReason.GATEWAY_LOST
 
 
@@ -134,6 +137,7 @@ class Progress:
         self._absences = Absences(context.store, markers)
         self._unread = LogReader(self._durable, step=_RECORDS_STEP, kinds=_KINDS)
         self.nameless = NamelessTriggers(context)
+        self.arrivals = Arrivals(context, markers)
         self.listener: Listener | None = None
         self.armed: dict[Key, Armed] = {}
         self.by_namespace: Counter[str] = Counter()
@@ -149,7 +153,7 @@ class Progress:
         self._loose: list[Key] = []
         #: When to drop them next.
         self._drop_at = Instant(0)
-        #: Triggers of other shards. Release 0.3.0 restores a trigger to its user's shard.
+        #: Triggers of other shards. An earlier release may restore one to its user's shard.
         self.misplaced: list[Row] = []
         #: Set before the sync, if a file that is newer than those of the shard may be lost.
         self.lacks_a_file = False
@@ -171,8 +175,9 @@ class Progress:
             self._floor = now.wall
         self._unread.begin()
 
-    def note_entries(self, rows: Iterable[Row]) -> None:
+    def note_entries(self, rows: Collection[Row]) -> None:
         """Take changed rows of the presence map. Even the tombstone of an unseen visit counts."""
+        self.arrivals.note_entries(rows)
         for row in rows if self.watches else ():
             users = self.watches.get(shown_topic(row.key[0]))
             if users is None or is_end_request(row):
@@ -210,6 +215,12 @@ class Progress:
     def _follow(self, key: Key, *, is_stored: bool) -> None:
         """Bring a trigger in line with its record, which we may have had since the sync."""
         context, armed, record = self._context, self.armed.get(key), self._durable.get(key)
+        if is_back(key):
+            if shard_of(home_of(key), shards=context.shards) == context.shard:
+                self.arrivals.follow(key)
+            elif record is not None and is_on(record):
+                self.misplaced.append(record)
+            return
         if record is None or not is_on(record):
             self.disarm(key)
             if record is not None and is_owed(record):
@@ -281,6 +292,11 @@ class Progress:
     def is_read(self) -> bool:
         """Whether all stored triggers have been found."""
         return self._unread.is_done
+
+    @property
+    def has_armed(self) -> bool:
+        """Whether a trigger of any kind is armed."""
+        return bool(self.armed or self.nameless.armed or self.arrivals.armed)
 
     @property
     def has_work(self) -> bool:

@@ -33,7 +33,7 @@ class Webhooks:
         self._has_news = False
         self.statuses = Notifications(context, markers)
         self.triggers = Triggers(context, progress, markers, self._news)
-        self._nameless = progress.nameless
+        self._nameless, self._arrivals = progress.nameless, progress.arrivals
 
     def _news(self) -> News:
         news = self._gateway_news(self._context.now)
@@ -63,6 +63,7 @@ class Webhooks:
         self.statuses.note_answer(answer, self._context.now)
         self.triggers.note_answer(answer)
         self._nameless.note_answer(answer)
+        self._arrivals.note_answer(answer)
 
     def run_due(
         self, *, is_synced: bool, is_up_to_date: bool, is_sender: bool, found_dead_at: int
@@ -78,12 +79,15 @@ class Webhooks:
         )
         self.triggers.run_due(is_sender=is_sender)
         self._nameless.run_due(is_sender=is_sender and self._has_news)
+        self._arrivals.run_due(is_sender=is_sender and self._has_news)
 
     def take_turn(self, waiter: Waiter) -> None:
         """Send the webhook of a user or a trigger for which there is a place now, if it is due."""
         key = waiter.key
         if waiter.kind is Kind.STATUS:
             self.statuses.take_turn((key[0], key[1]), self._context.now)
+        elif waiter.kind is Kind.BACK:
+            self._arrivals.take_turn((key[0], key[1], key[2]))
         else:
             triggers = self.triggers if waiter.kind is Kind.TRIGGER else self._nameless
             triggers.take_turn((key[0], key[1], key[2]))
@@ -91,21 +95,26 @@ class Webhooks:
     def take_records(self) -> list[Row]:
         """Remove and return the records that are waiting to be written."""
         ended = self.triggers.take_records() + self._nameless.take_records()
-        return self.statuses.take_records() + ended
+        return self.statuses.take_records() + ended + self._arrivals.take_records()
 
     def deadline(self) -> Instant | None:
         """Return when the next webhook may be due."""
-        due = (self.statuses.deadline(), self.triggers.deadline(), self._nameless.deadline())
+        due = (
+            self.statuses.deadline(),
+            self.triggers.deadline(),
+            self._nameless.deadline(),
+            self._arrivals.deadline(),
+        )
         return min((at for at in due if at is not None), default=None)
 
     def inspect(self) -> NoticesView:
         """Return a view of all kinds for operators and metrics."""
         view, now = self.statuses.inspect(), self._context.now.instant
-        named, nameless = self.triggers.deliveries, self._nameless.deliveries
+        others = (self.triggers.deliveries, self._nameless.deliveries, self._arrivals.deliveries)
         return replace(
             view,
-            sent=view.sent + named.accepted + nameless.accepted,
-            failed=view.failed + named.failed + nameless.failed,
-            failure=view.failure or named.failure(now) or nameless.failure(now),
+            sent=view.sent + sum(one.accepted for one in others),
+            failed=view.failed + sum(one.failed for one in others),
+            failure=view.failure or next(filter(None, (one.failure(now) for one in others)), None),
             triggers=self.triggers.inspect(),
         )

@@ -39,6 +39,7 @@ from presence_actors.core.shared.triggers import (
     Absence,
     TriggerValue,
     ended,
+    is_back,
     is_owed,
     names_in,
     trigger_in,
@@ -110,7 +111,7 @@ class Triggers:
         self._markers = markers
         self._news = news
         self._has_webhook = has_webhook
-        self._nameless = progress.nameless
+        self._nameless, self._arrivals = progress.nameless, progress.arrivals
         self._started = context.now.instant
         #: The state of each trigger that does not rest. Only `_enter` changes it, and these tables.
         self._states: dict[Key, State] = {}
@@ -149,6 +150,7 @@ class Triggers:
         """Set the other zones. The triggers of one that is retired become ours."""
         before, self._others = self._others, frozenset(event.zones)
         self._nameless.note_zones(self._others)
+        self._arrivals.note_zones(self._others)
         for key, armed in (
             self._armed.items() if self._has_webhook and before - self._others else ()
         ):
@@ -318,9 +320,10 @@ class Triggers:
 
     def count_of(self, key: Key) -> tuple[int, int]:
         """Return how many other triggers are armed with a key's target, and in its namespace."""
-        watch, own = self._progress.watch_of(key), key in self._armed
-        alike = 0 if watch is None else len(watch.triggers)
-        return alike - own, self._progress.by_namespace.get(namespace_of(key), 0) - own
+        watch, own = self._progress.watch_of(key), key in self._armed or key in self._arrivals.armed
+        alike = (0 if watch is None else len(watch.triggers)) + self._arrivals.count_alike(key)
+        counts = (self._progress.by_namespace, self._arrivals.by_namespace)
+        return alike - own, sum(one[namespace_of(key)] for one in counts) - own
 
     def scan(self, question: TriggerQuestion) -> TriggerSlice:
         """Return a slice of the armed triggers."""
@@ -331,6 +334,8 @@ class Triggers:
         keys: Iterable[Key] = self._armed
         if question.only_notable:
             keys = (key for key, armed in self._armed.items() if self._is_notable(armed))
+        if question.knows_back:
+            keys = chain(keys, self._arrivals_for(question))
         keys = (k for k in keys if k[1:] > after and k[0].startswith(start))
         if any(wanted):
             keys = (k for k in keys if all(map(_matches, wanted, names_in(k))))
@@ -343,6 +348,11 @@ class Triggers:
             next=taken[-1][1:] if len(taken) == SCANNED_ROWS_MAX else None,
             silences=reach.silences(),
         )
+
+    def _arrivals_for(self, question: TriggerQuestion) -> Iterator[Key]:
+        for key, record in self._arrivals.armed.items():
+            if not question.only_notable or self._lacks_webhook(trigger_in(record)):
+                yield key
 
     def _nameless_for(self, question: TriggerQuestion) -> dict[Key, ListedTrigger]:
         """Return the nameless triggers, each under the key of one without user and room."""
@@ -361,7 +371,8 @@ class Triggers:
             return 0
         values = (one.value for one in self._armed.values())
         nameless = (one.value for one in self._nameless.armed.values())
-        return sum(map(self._lacks_webhook, chain(values, nameless)))
+        arrivals = map(trigger_in, self._arrivals.armed.values())
+        return sum(map(self._lacks_webhook, chain(values, nameless, arrivals)))
 
     def explain(self, own: Topic) -> Iterator[ExplainedTrigger]:
         """Yield the newest triggers of the user with this topic, also those that have ended."""
@@ -369,7 +380,7 @@ class Triggers:
         for row in heapq.nlargest(TRIGGERS_EXPLAINED_MAX + 1, records, key=lambda one: one.epoch):
             if self._markers.erases(row):
                 continue
-            if row.key in self._armed:
+            if row.key in self._armed or row.key in self._arrivals.armed:
                 yield ExplainedTrigger(**asdict(self._listed(row.key, self._news())))
             elif not is_owed(row):
                 value = trigger_in(row)
@@ -379,6 +390,10 @@ class Triggers:
                 )
 
     def _listed(self, key: Key, news: News) -> ListedTrigger:
+        if is_back(key):
+            value = trigger_in(self._arrivals.armed[key])
+            is_due = self._lacks_webhook(value) or self._arrivals.is_there(key)
+            return _listed(key, value, self._last_wait(value) if is_due else Wait.ARRIVAL, Leave())
         armed, wait, now = self._armed[key], self._wait(key, news), self._context.now
         return replace(
             _listed(key, armed.value, wait, _leave_of(armed)),
@@ -388,7 +403,7 @@ class Triggers:
 
     def inspect(self) -> TriggersView:
         """Return a view for operators. Only the sender counts, so that the replicas add up."""
-        fired = self.deliveries.accepted + self._nameless.deliveries.accepted
+        fired = sum(one.deliveries.accepted for one in (self, self._nameless, self._arrivals))
         if not self._is_sender:
             return TriggersView(fired=fired)
         waiting = (key for key, state in self._states.items() if state is not State.COUNTING)
@@ -407,8 +422,8 @@ class Triggers:
         )
         return TriggersView(
             fired=fired,
-            armed=len(self._armed) + len(self._nameless.armed),
-            due=len(due) + len(nameless),
+            armed=len(self._armed) + len(self._nameless.armed) + len(self._arrivals.armed),
+            due=len(due) + len(nameless) + len([*self._arrivals.deliveries]),
             stuck=len(stuck) + len(stuck_nameless),
             named=[*islice(named, _STUCK_NAMED)],
         )
@@ -438,4 +453,5 @@ def _listed(key: Key, value: TriggerValue, wait: str, leave: Leave) -> ListedTri
         waits_for=wait,
         reason=leave.reason,
         left_at=leave.left_at,
+        is_back=is_back(key),
     )

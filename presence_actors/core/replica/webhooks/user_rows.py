@@ -13,13 +13,14 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.end_requests import is_end_request
-from presence_actors.core.shared.rules import Markers
-from presence_actors.core.shared.user_status import fold_user, goodbye_of, intent_of
+from presence_actors.core.shared.rules import LAST_SEEN_PRIVATE, Markers
+from presence_actors.core.shared.user_status import as_shared, fold_user, goodbye_of, intent_of
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
+    Goodbye,
     LeaveReason,
     NotifiedValue,
     decode_end,
@@ -107,6 +108,12 @@ class UserRows:
         if self.is_hidden(key, wall):
             return goodbye.reason or LeaveReason.LEFT, goodbye.last_seen
         return self._ephemeral_end(key) or (goodbye.reason, goodbye.last_seen)
+
+    def if_shared(self, key: UserKey, last_seen: WallMs | None) -> WallMs | None:
+        """Return a time of `goodbye`, unless her status has none, because she keeps it private."""
+        rule = self._store.durable.get((*key, LAST_SEEN_PRIVATE))
+        rules = [] if rule is None or self._markers.erases(rule) else [rule]
+        return as_shared(Goodbye(last_seen), rules).last_seen
 
     def has_moved(self, key: UserKey, offline: StatusFrame) -> bool:
         """Return whether the user's last session has gone on at a gateway of which we lack news."""

@@ -306,12 +306,12 @@ def test_a_kick_can_revoke() -> None:
     assert stage.queries(token("alice"), [], []).refusal.code == ErrorCode.UNAUTHORIZED
 
 
-@pytest.mark.parametrize(("revoke", "reason"), [(True, "left"), (False, "kicked")])
-def test_a_logout_looks_like_a_goodbye(revoke: bool, reason: str) -> None:
+@pytest.mark.parametrize("revoke", [True, False])
+def test_a_kick_has_its_reason_also_if_it_revokes(revoke: bool) -> None:
     stage = AccessStage()
     _, bob = (in_team(stage, stage.opens(token(user))) for user in ("alice", "bob"))
     stage.commands(Kick("alice", revoke=revoke))
-    assert [leave.reason for diff in told(stage.last, bob) for leave in diff.leaves] == [reason]
+    assert [leave.reason for diff in told(stage.last, bob) for leave in diff.leaves] == ["kicked"]
 
 
 def test_an_http_session_needs_the_permission_of_its_rooms_unless_an_app_server_posts_it() -> None:
