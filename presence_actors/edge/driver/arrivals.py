@@ -68,7 +68,7 @@ class FairQueue:
     def __init__(self, per_turn: int, *, clock: Callable[[], float] = perf_counter) -> None:
         self._per_turn = per_turn
         self._clock = clock
-        #: When the current iteration began.
+        #: When the current iteration began, after its refusals. These get as long as the rest took.
         self._began = 0.0
         #: How many more callbacks may run in this iteration.
         self._left = per_turn
@@ -121,20 +121,27 @@ class FairQueue:
             asyncio.get_running_loop().call_later(_HELD_S, self._run_batch)
         else:
             asyncio.get_running_loop().call_soon(self._run_batch)
+        began = self._clock()
+        self._expire(began, until=began + (began - self._began))
         now = self._clock()
-        until, self._began = now + min(_SHARE * (now - self._began), _BUDGET_S_MAX), now
+        until, self._began = now + min(_SHARE * (began - self._began), _BUDGET_S_MAX), now
         self._left = self._per_turn
-        for tenant, line in [*self._lines.items()]:
-            while line.handshakes and self._is_overdue(line, now):
-                expired = line.handshakes.popleft()[2]
-                self._drop_if_empty(tenant)
-                expired()
         turns = deque(self._lines)
         while turns and (self._left or self._clock() < until):
             if self._has_work(tenant := turns.popleft()):
                 turns.append(tenant)
                 self._left = max(0, self._left - 1)
                 self._take_next(tenant, now)()
+
+    def _expire(self, now: float, *, until: float) -> None:
+        """Refuse overdue handshakes. Thousands at once would stall the logins of other tenants."""
+        for tenant, line in [*self._lines.items()]:
+            while line.handshakes and self._is_overdue(line, now):
+                expired = line.handshakes.popleft()[2]
+                self._drop_if_empty(tenant)
+                expired()
+                if self._clock() > until:
+                    return
 
     def _has_work(self, tenant: str) -> bool:
         line = self._lines.get(tenant)

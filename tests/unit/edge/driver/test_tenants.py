@@ -62,6 +62,22 @@ async def test_only_the_crowd_is_held_and_expires_early() -> None:
     assert Counter(stage.expired) == {"loud": CROWD - 100}
 
 
+async def test_a_handshake_does_not_wait_until_another_tenants_crowd_is_refused() -> None:
+    def refuse() -> None:
+        stage.now += 0.001
+        stage.expired.append("loud")
+
+    stage = Handshakes()
+    stage.queue.holds_handshakes = "loud".__eq__
+    for _ in range(CROWD):
+        stage.queue.add_handshake(pytest.fail, refuse, "loud")
+    for at in (0.9, 1.0):
+        stage.now = at
+        stage.come("quiet")
+        await stage.run(1)
+    assert len(stage.expired) == pytest.approx(100, abs=1)
+
+
 async def test_s_dos_storm_invented_namespaces_share_one_turn() -> None:
     stage = Handshakes()
     stage.come(*(f"n{number}" for number in range(CROWD)), "quiet", "quiet")
