@@ -46,6 +46,8 @@ _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _CHANGES: Final = "tests/simulation/test_changes.py"
 _PROMISE: Final = "tests/simulation/test_promise.py"
+_GROUPS: Final = "tests/simulation/test_groups.py"
+_MEMBERS: Final = "presence_actors/core/gateway/clients/group_watchers.py"
 _SICK: Final = "tests/simulation/test_sick_machine.py"
 _REPEATS: Final = "tests/simulation/test_repeated_commands.py"
 _RELAYS: Final = "tests/simulation/test_relays.py"
@@ -779,6 +781,30 @@ MUTANTS: Final = (
         "        return StatusFrame(user=view.user, status=_UNKNOWN) if self.mark else status",
         _PROMISE,
         "a-late-link-between-two-machines",
+    ),
+    Mutant(
+        "call a group certain during a silence",
+        "presence_actors/core/gateway/topics/group_index.py",
+        "certain=not (unreachable or is_doubted or any(self._unloaded)),",
+        "certain=not unreachable,",
+        _PROMISE,
+        "a-reboot-and-two-cuts",
+    ),
+    Mutant(
+        "count a group's member for a watcher whom she has blocked",
+        _MEMBERS,
+        "by_mask.setdefault(index.mask(blocks[one].hidden), []).append(one)",
+        "by_mask[()].append(one)",
+        _GROUPS,
+        "hiding",
+    ),
+    Mutant(
+        "let a hidden member's change move the round of her group",
+        _MEMBERS,
+        "now.next_multiple(GROUP_ROUND_MS, after_ms=GROUP_ROUND_MS // 20)",
+        "self._gateway.after(GROUP_ROUND_MS)",
+        _GROUPS,
+        "hiding",
     ),
     Mutant(
         "show a backend's activity of an invisible user",
