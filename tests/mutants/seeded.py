@@ -786,9 +786,17 @@ MUTANTS: Final = (
         "call a group certain during a silence",
         "presence_actors/core/gateway/topics/group_index.py",
         "certain=not (unreachable or is_doubted or any(self._unloaded)),",
-        "certain=not unreachable,",
+        "certain=True,",
         _PROMISE,
         "a-reboot-and-two-cuts",
+    ),
+    Mutant(
+        "call a group certain while none of its members is unreachable",
+        "presence_actors/core/gateway/topics/group_index.py",
+        "certain=not (unreachable or is_doubted or any(self._unloaded)),",
+        "certain=not unreachable,",
+        _GROUPS,
+        "unreachable",
     ),
     Mutant(
         "count a group's member for a watcher whom she has blocked",

@@ -281,12 +281,14 @@ def test_unreachable_members_are_counted_apart_and_nothing_is_certain():
     world = Cluster()
     world.declare(["ann", "bob", "cy"])
     world.device("ann", G1), world.device("cy")
-    watcher = Watcher(world, G0, (0, 3))
+    world.declare(["bob"], group="absent")
+    watcher, other = Watcher(world, G0, (0, 3)), Watcher(world, groups=["absent"])
     world.run(SHOWN_MS)
+    assert other.counts.certain
     assert watcher.counts == GroupCounts(group="team", online=2, offline=1, certain=True)
     world.cut(["a/w0", G0], ["a/w1", G1])
     world.run(KNOBS.unreachable_after_ms + 500)
-    assert not watcher.counts.certain
+    assert (watcher.counts.certain, other.counts.certain) == (False, False)
     world.run(SHOWN_MS)
     assert watcher.counts == GroupCounts(group="team", online=1, unreachable=1, offline=1)
     assert watcher.listed() == [("cy", "online"), ("ann", "unreachable"), ("bob", "offline")]
