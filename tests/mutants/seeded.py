@@ -788,7 +788,7 @@ MUTANTS: Final = (
         "certain=not (unreachable or is_doubted or any(self._unloaded)),",
         "certain=True,",
         _PROMISE,
-        "a-reboot-and-two-cuts",
+        "a-sign-in-behind-a-cut",
     ),
     Mutant(
         "call a group certain while none of its members is unreachable",

@@ -312,6 +312,7 @@ SCHEDULES = {path.stem: path for path in sorted(ROOT.glob("tests/simulation/sche
 IN_THE_GATE = (
     "three-short-cuts",
     "a-reboot-and-two-cuts",
+    "a-sign-in-behind-a-cut",
     "a-late-link-between-two-machines",
     "a-blackout-that-takes-a-disk",
 )
