@@ -30,6 +30,8 @@ from presence_actors.errors import Unavailable
 
 #: A page that ignores a change of its name or role shows the old one for at most this long.
 TTL_S = 300
+#: Not blank, and without control characters, which a group refuses in a key.
+NAME = r"^ *[^\s\p{Cc}][^\p{Cc}\p{Zl}\p{Zp}]*$"
 log = logging.getLogger(__name__)
 
 
@@ -48,6 +50,16 @@ class Community:
             await self.presence.send(room, "changed", {}, timeout_s=2)
         except Unavailable as error:
             log.warning("The pages were not told of a change: %s", error)
+
+    async def declare_groups(self) -> None:
+        """Give each room a group of its members, sorted by name. Only differences are written."""
+        members = self.store.read().members.values()
+        try:
+            for room in sorted({room for one in members for room in one.rooms}):
+                names = {one.id: one.name for one in members if room in one.rooms}
+                await self.presence.set_group(room, names)
+        except Unavailable as error:
+            log.warning("The groups keep their old names until the next change: %s", error)
 
     async def blocked_by(self, member: Member) -> list[str]:
         """Return those whom a member has blocked; during an outage, as they were last known."""
@@ -136,20 +148,30 @@ async def token(here: Here, me: Me) -> str:
 
 @api.get("/permit", response_class=PlainTextResponse)
 async def permit(here: Here, me: Me) -> str:
-    """Open the caller's rooms and this community's members, and sign the caller's role."""
+    """Open the caller's rooms, their groups and all members, and sign the caller's role."""
     users, profile = [*here.store.read().members], {"role": me.role}
     return here.presence.permit(
-        me.id, join=me.rooms, say=me.rooms, users=users, profile=profile, ttl_s=TTL_S
+        me.id,
+        join=me.rooms,
+        say=me.rooms,
+        users=users,
+        groups=me.rooms,
+        profile=profile,
+        ttl_s=TTL_S,
     )
 
 
 @api.put("/name", dependencies=ANNOUNCED)
 async def rename(
-    here: Here, me: Me, name: Annotated[str, Body(embed=True, pattern=r"\S", max_length=32)]
+    here: Here,
+    me: Me,
+    name: Annotated[str, Body(embed=True, pattern=NAME, max_length=32)],
+    tasks: BackgroundTasks,
 ) -> None:
     """Change the caller's name. Each of their pages then fetches a new token."""
     with here.store.transaction() as tables:
         tables.members[me.id].name = name.strip()
+    tasks.add_task(here.declare_groups)
 
 
 @api.put("/mods/{user}", dependencies=ANNOUNCED)
@@ -232,6 +254,7 @@ def create_app(gateway: str, key: bytes, file: Path, push: Callable[[str, str], 
     async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         async with AsyncBackend(gateway, key=key) as presence:
             here = app.state.community = Community(presence, gateway, Store(file), push)
+            await here.declare_groups()
             if is_new:
                 await set_push(here, here.store.read().members["dave"], on=True)
             yield

@@ -71,6 +71,17 @@ def test_a_change_succeeds_while_the_service_is_down(presence_server, http, capl
     assert "The pages were not told" in caplog.text
 
 
+def test_each_room_has_a_group_that_follows_the_names(presence_server, http):
+    http.put("name?as=bob", json={"name": "Rob"}).raise_for_status()
+    assert http.put("name?as=bob", json={"name": "R\nob"}).status_code == 422
+    assert presence_server.backend.group_members("organisers") == {"alice": "Alice", "bob": "Rob"}
+    token, permit = (http.get(f"{one}?as=carol").text for one in ("token", "permit"))
+    with connect(presence_server.url, token) as carol:
+        assert carol.group(GENERAL, permit=permit).counts.total == 6
+        with pytest.raises(UsageError, match="organisers"):
+            carol.group("organisers", permit=permit)
+
+
 def test_a_meeting_does_not_reveal_an_invisible_member(presence_server, http):
     with presence_server.connect("bob") as bob:
         bob.set_intent("invisible")

@@ -192,6 +192,22 @@ async def evening(browser, _network, command):
     assert browser.complaints == []
 
 
+async def online_first(browser, _network, command):
+    alice, roster = Tab(browser), "[aria-label='Online first']"
+    await alice.click("[name=roster]")
+    await alice.reads(roster, "1 of 6 online")
+    fritz = await alice.open("fritz")
+    await alice.reads(f"{roster} li:nth-child(2)", "FritzOnline")
+    await fritz.submit("form[aria-label=Name]", "Abe")
+    await alice.reads(f"{roster} li:first-child", "Abe")
+    await take_screenshots(browser, command.folder, "roster")
+    await fritz.click("button[data-status=invisible]")
+    await alice.reads(f"{roster} li:nth-child(2)", "AbeOffline")
+    await alice.click("header [value=organisers]")
+    await alice.reads(roster, "1 of 2 online")
+    assert browser.complaints == []
+
+
 async def private_rooms_and_blocks(browser, _network, command):
     alice = Tab(browser)
     await alice.reads("[aria-label=Admins]", "Alice")
@@ -312,7 +328,9 @@ async def outages(browser, _network, command):
     await alice.holds("main form", "three")
 
 
-@pytest.mark.parametrize("story", [evening, private_rooms_and_blocks, failing_saves, outages])
+@pytest.mark.parametrize(
+    "story", [evening, online_first, private_rooms_and_blocks, failing_saves, outages]
+)
 def test_the_page_shows_the_truth_and_loses_nothing(story, command, browser_program, tmp_path):  # noqa: F811
     async def play():
         async with slow_browser(browser_program, tmp_path / "profile") as (browser, network):

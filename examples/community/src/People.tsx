@@ -58,7 +58,7 @@ export function Members({ me, members }: Community) {
     list: members.filter(({ id }) => !users.has(id)),
   })
   return (
-    <aside id="members">
+    <>
       {groups.map(({ title, list }) => list.length > 0 && (
         <section key={title} aria-label={title}>
           <h2>{title} · {list.length}</h2>
@@ -83,7 +83,7 @@ export function Members({ me, members }: Community) {
           </ul>
         </section>
       ))}
-    </aside>
+    </>
   )
 }
 

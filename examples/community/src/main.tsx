@@ -6,6 +6,7 @@ import { type Community, GENERAL, token } from "./api"
 import { Chat } from "./Chat"
 import { Attempt, useChanges, useCommunity, useKept } from "./hooks"
 import { Friends, Members } from "./People"
+import { Roster } from "./Roster"
 import { StatusMenu } from "./StatusMenu"
 
 const TABS = ["Friends", "Chat", "Members"]
@@ -33,6 +34,7 @@ function App() {
 function Page({ community, reload }: { community: Community; reload: () => void }) {
   const { client } = usePresence()
   const [tab, setTab] = useState("Chat")
+  const [isByRole, setByRole] = useKept("by role", true)
   const [chosen, setRoom] = useKept("room", GENERAL)
   const room = community.me.rooms.includes(chosen) ? chosen : GENERAL
   useChanges(GENERAL, reload)
@@ -54,7 +56,15 @@ function Page({ community, reload }: { community: Community; reload: () => void 
         <StatusMenu {...community} />
       </aside>
       <Chat {...community} room={room} onRoom={setRoom} />
-      <Members {...community} />
+      <aside id="members">
+        <div className="switch">
+          <button name="roles" aria-pressed={isByRole} onClick={() => setByRole(true)}>By role</button>
+          <button name="roster" aria-pressed={!isByRole} onClick={() => setByRole(false)}># {room}</button>
+        </div>
+        {/* It stays mounted, since it keeps the user in the room of all members. */}
+        <div hidden={!isByRole}><Members {...community} /></div>
+        {!isByRole && <Roster key={room} {...community} room={room} />}
+      </aside>
       <nav>
         {TABS.map((one) => (
           <button key={one} name={one} aria-pressed={one === tab} onClick={() => setTab(one)}>{one}</button>
