@@ -15,6 +15,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import accumulate
 from pathlib import Path
 from random import Random
@@ -221,11 +222,11 @@ def day(context: RunContext) -> Iterator[Figure]:
         time.sleep(_COLD_S)
         context.step("nobody watches")
         resting = Period(plan.seconds, [])
-        idle, usual = pool.map(lambda side: _share(*side, resting), sides)
+        idle, usual = pool.map(partial(_share, resting), sides)
         yield Figure("CPU at rest, if nobody watches", 1, idle, "% of a core", usual, "no groups")
         context.step("the day")
         sides[0][1].run("watchGroups", subs, _PATIENCE_S)
-        used, usual = pool.map(lambda side: _play(*side, schedule), sides)
+        used, usual = pool.map(partial(_play, schedule), sides)
         yield Figure("CPU of the day", 1, used, "% of a core", usual, "no groups", 1.5)
         for _, load in sides:
             load.verify(schedule.after_day, plan.patience_s)
@@ -240,12 +241,13 @@ def day(context: RunContext) -> Iterator[Figure]:
         yield Figure("Marks meanwhile", 1, sides[0][1].tally().marks, "", aim=0)
 
 
-def _play(running: Running, load: DayLoad, schedule: Schedule) -> float:
-    load.run("play", schedule.warm_up)
-    return _share(running, load, schedule.day)
+def _play(schedule: Schedule, side: tuple[Running, DayLoad]) -> float:
+    side[1].run("play", schedule.warm_up)
+    return _share(schedule.day, side)
 
 
-def _share(running: Running, load: DayLoad, period: Period) -> float:
+def _share(period: Period, side: tuple[Running, DayLoad]) -> float:
+    running, load = side
     meter = Meter(running)
     load.run("play", period)
     return 100 * meter.used()[0].share

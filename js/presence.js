@@ -468,7 +468,7 @@ class Client extends Emitter {
       status,
       home: home || undefined,
       idle_ms: now() - this.#usedAt,
-      caps: ["doubt", "statuses", "confirmed", "own", "homes", "prompt", ...(allowDormant ? ["dormant"] : [])],
+      caps: ["doubt", "statuses", "confirmed", "counts", "own", "homes", "prompt", ...(allowDormant ? ["dormant"] : [])],
       intent: this.#intentForHello(),
       activities: this.activities._forHello(),
     }

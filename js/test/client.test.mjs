@@ -20,7 +20,7 @@ test("hello names the token, and the room is joined and watched after the welcom
   assert.equal(peer.socket.protocol, "presence.v1.json")
   assert.deepEqual(await peer.open(), {
     type: "hello", token: "dev:alice", device: "web", status: "online", idle_ms: 0,
-    caps: ["doubt", "statuses", "confirmed", "own", "homes", "prompt", "dormant"],
+    caps: ["doubt", "statuses", "confirmed", "counts", "own", "homes", "prompt", "dormant"],
   })
   await peer.tell({ type: "welcome", session: "s1", user: "alice", heartbeat_ms: 1000, lease_ms: 3000, grace_ms: 1, server_ms: 5 })
   const said = peer.said().map(({ id, ...frame }) => frame)

@@ -14,6 +14,7 @@ from presence_actors.core.limits import GRACE_ATTEMPTS_MAX, RESUME_MAX
 from presence_actors.core.session.credentials import AGAIN_MS, again_jitter_ms
 from presence_actors.core.vocabulary import (
     CONFIRMED_CAP,
+    COUNTS_CAP,
     DOUBT_CAP,
     HOMES_CAP,
     OWN_CAP,
@@ -271,6 +272,7 @@ class Handshake:
             DOUBT_CAP,
             STATUSES_CAP,
             CONFIRMED_CAP,
+            COUNTS_CAP,
             HOMES_CAP,
             *([OWN_CAP] if follows_intent else []),
         ]

@@ -41,6 +41,7 @@ from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import (
     CONFIRMED_CAP,
+    COUNTS_CAP,
     DORMANT_CAP,
     DOUBT_CAP,
     GROUPS_CAP,
@@ -154,6 +155,7 @@ class Admission:
         self._welcome(connection.id, session, via=self._connections.homes.way_back(connection.home))
         connection.takes_lists = STATUSES_CAP in hello.caps
         connection.takes_own = OWN_CAP in hello.caps
+        connection.holds_counts = COUNTS_CAP in hello.caps
         if CONFIRMED_CAP in hello.caps:
             gateway.subscriptions.confirming.add(connection.id)
         connection.may_be_dormant = DORMANT_CAP in hello.caps

@@ -88,6 +88,7 @@ class Connection:
         "groups",
         "held",
         "hello_at",
+        "holds_counts",
         "home",
         "id",
         "lease_ms",
@@ -123,8 +124,8 @@ class Connection:
         #: When the `hello` arrived.
         self.hello_at: Now | None = None
         self.home: Home | None = None
-        #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP` and `OWN_CAP`.
-        self.takes_doubt = self.takes_lists = self.takes_own = False
+        #: Whether the client has announced `DOUBT_CAP`, `STATUSES_CAP`, `OWN_CAP` and `COUNTS_CAP`.
+        self.takes_doubt = self.takes_lists = self.takes_own = self.holds_counts = False
         #: Whether it has announced `DORMANT_CAP`, and since when it is dormant.
         self.may_be_dormant = False
         self.dormant_since: Instant | None = None

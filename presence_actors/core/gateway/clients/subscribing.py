@@ -63,12 +63,14 @@ class SubscriptionRequests:
         subscription = Subscription(message.counts, message.keys)
         gateway.accept(connection.id, message.id)
         session = self._connections.session_of(connection)
-        # A client with entries of a room has a cursor, unless it is a guest.
-        may_have_state = session is not None and session.family is not None
+        # A client with local state for a room has a cursor, unless it is a guest or counts-only.
+        may_have_state = session is not None and (
+            session.family is not None or (subscription.counts_only and session.resume > 0)
+        )
         before = connection.subscriptions
         for topic in rooms:
             is_new = message.cursor is None and topic not in connection.rooms and not may_have_state
-            is_new |= subscription.counts_only  # Its client holds back a fall while a room starts.
+            is_new |= subscription.counts_only and connection.holds_counts
             connection.rooms[topic] = subscription
             if self._slow_readers.is_paused(connection.id):
                 gateway.subscriptions.pause(topic, connection.id)

@@ -181,7 +181,7 @@ def test_the_first_connection_sends_hello_and_reports_the_welcome() -> None:
                 token="dev:alice",
                 device="desktop",
                 status="online",
-                caps=["doubt", "statuses", "confirmed", "homes"],
+                caps=["doubt", "statuses", "confirmed", "counts", "homes"],
             )
         )
     ]
