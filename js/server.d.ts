@@ -306,6 +306,8 @@ export class Backend {
   attention(users: Names, options?: { reveal?: boolean }): Promise<Map<string, Attention>>
   /** Return the users whose `attention` is not `active`, and who may need a push or a mail. */
   absent(users: Names, options?: { reveal?: boolean }): Promise<Absent>
+  /** Return `absent` of all members of a group. */
+  absentIn(group: string, options?: { reveal?: boolean }): Promise<Absent>
   /** List the statuses of all users that have a session, except invisible ones, in no particular order. */
   online(): Listing<Status>
   /** Return the number of users that `online` would list. */
@@ -370,11 +372,11 @@ export class Backend {
   /** Set the audience of a user's last-seen time. */
   setPrivacy(user: string, privacy: { lastSeen: Privacy["last_seen"] }): Promise<void>
   /**
-   * Refuse a user's tokens and permits up to the end of this second. With `room` or `users`, they
+   * Refuse a user's tokens and permits up to the end of this second. With `room`, `users` or `group`, they
    * stay valid for everything else. An empty list revokes nothing. Give a name that ends in `*` as
    * `exact`, which also revokes the names that begin with it.
    */
-  revoke(user: string, options?: { room?: Name; users?: Iterable<Name> & object }): Promise<void>
+  revoke(user: string, options?: { room?: Name; users?: Iterable<Name> & object; group?: Name }): Promise<void>
   /** Refuse the token or permit with this `tokenId`, which expires by `until`. */
   revokeToken(tokenId: string, options: { until: Time }): Promise<void>
   /** Refuse all tokens and permits of the namespace so far. It takes a second. */

@@ -105,9 +105,7 @@ export class Backend {
 
   /** @type {Api["attention"]} */
   async attention(users, options = {}) {
-    const { reveal = false } = optionsOf(options, ["reveal"])
-    if (typeof reveal !== "boolean") throw new UsageError(`reveal = ${reveal}: give true or false`)
-    const [flag, scopes] = reveal ? ["&reveal=true", ["read", "intent"]] : ["", ["read"]]
+    const [flag, scopes] = revealOf(options) ? ["&reveal=true", ["read", "intent"]] : ["", ["read"]]
     return bySpelling(users, "users", userOf, USERS_IN_URL, async (part) => {
       const answer = await this.#gateways.ask({ method: "GET", path: `/v1/attention?ids=${listed(part)}${flag}`, scopes, field: "users" })
       return answer.users.map((/** @type {Attention} */ one) => [one.user, withoutNulls(one)])
@@ -124,6 +122,12 @@ export class Backend {
       // Gateways of release 0.5.0 have only statuses.
       return absentOf(Array.from(await this.statuses(names), ([user, status]) => [user, stateBy(status)]))
     }
+  }
+
+  /** @type {Api["absentIn"]} */
+  async absentIn(group, options = {}) {
+    revealOf(options)
+    return this.absent((await this.groupMembers(group)).keys(), options)
   }
 
   /** @type {Api["online"]} */
@@ -299,15 +303,17 @@ export class Backend {
 
   /** @type {Api["revoke"]} */
   async revoke(user, ...rest) {
-    const options = lastOptionsOf(rest, ["room", "users"])
-    requireValues(options, { room: "to revoke all her tokens", users: "to revoke all her tokens" })
-    const { room, users } = options
+    const options = lastOptionsOf(rest, ["room", "users", "group"])
+    const without = "to revoke all her tokens"
+    requireValues(options, { room: without, users: without, group: without })
+    const { room, users, group } = options
     const body = { user: userOf(user), issued_before: thisSecond() }
     /** @type {object[]} */
     const limits = room === undefined ? [] : [{ room: stringOf(revokedAs(room, "room"), "room") }]
+    if (group !== undefined) limits.push({ group: stringOf(revokedAs(group, "group"), "group") })
     const watched = listOf(users ?? [], "users").map((name) => revokedAs(name, "users"))
     for (const part of parts(unique(watched, "users", userOf), USERS_IN_BODY)) limits.push({ users: part })
-    for (const limit of room === undefined && users === undefined ? [{}] : limits) await this.#revoke({ ...body, ...limit })
+    for (const limit of room === undefined && users === undefined && group === undefined ? [{}] : limits) await this.#revoke({ ...body, ...limit })
   }
 
   /** @type {Api["revokeToken"]} */
@@ -467,6 +473,13 @@ export class Backend {
       await this.#command("PATCH", path, "privacy", { [change]: part })
     }
   }
+}
+
+/** @param {{ reveal?: boolean }} options */
+const revealOf = (options) => {
+  const { reveal = false } = optionsOf(options, ["reveal"])
+  if (typeof reveal !== "boolean") throw new UsageError(`reveal = ${reveal}: give true or false`)
+  return reveal
 }
 
 /** @type {(status: Status) => Attention["state"]} */

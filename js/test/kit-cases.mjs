@@ -82,7 +82,7 @@ const plain = (value) => {
 
 const resultOf = async (backend, { call: [name, ...given], options, result = "?" }) => {
   const found = await backend[camel(name)](...given, ...(options ? [optionsOf(options)] : []))
-  if (found?.away && !Array.isArray(result)) return { all: found, away: found.away, unknown: found.unknown }
+  if (name.startsWith("absent") && !Array.isArray(result)) return { all: found, away: found.away, unknown: found.unknown }
   if (name !== "changes") return found?.all ? found.all() : plain(found)
   const events = []
   for await (const event of found) if (events.push(plain(event)) === result.length) break

@@ -64,6 +64,7 @@ class Backend(Signer):
     statuses = _blocking(AsyncBackend.statuses)
     attention = _blocking(AsyncBackend.attention)
     absent = _blocking(AsyncBackend.absent)
+    absent_in = _blocking(AsyncBackend.absent_in)
     count_online = _blocking(AsyncBackend.count_online)
     room = _blocking(AsyncBackend.room)
     read_rooms = _blocking(AsyncBackend.read_rooms)

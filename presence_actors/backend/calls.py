@@ -349,6 +349,11 @@ class AsyncBackend(Signer, GroupCalls):
             return Absent({user: _state_by(status) for user, status in statuses})
         return Absent({user: one.state for user, one in found.items()})
 
+    async def absent_in(self, group: str, *, reveal: bool = False) -> Absent:
+        """Return `absent` of all members of a group."""
+        _flag(reveal, "reveal")
+        return await self.absent([*await self.group_members(group)], reveal=reveal)
+
     def online(self) -> AsyncOnlineUsers:
         """Return the statuses of all users that have a session, except invisible ones.
 
@@ -632,16 +637,18 @@ class AsyncBackend(Signer, GroupCalls):
         *,
         room: Name | UnsetType = UNSET,
         users: Iterable[Name] | UnsetType = UNSET,
+        group: Name | UnsetType = UNSET,
     ) -> None:
         """Refuse a user's tokens and permits up to the end of this second.
 
-        With `room` or `users`, they stay valid for everything else. An empty list revokes nothing.
-        Give a name that ends in `*` as `Exact`, which also revokes the names that begin with it.
+        With `room`, `users` or `group`, they stay valid for everything else. An empty list revokes
+        nothing. Give a name that ends in `*` as `Exact`, which also revokes those that begin so.
         """
         body = {"user": user_of(user), "issued_before": int(time.time())}
-        limits: list[dict[str, object]] = [{}] if room is UNSET and users is UNSET else []
-        if is_given(room, "room", without="to revoke all her tokens"):
-            limits += [{"room": revoked_as(name, "room")} for name in names_in([room], "room")]
+        limits: list[dict[str, object]] = [{}] if room is users is group is UNSET else []
+        for what, given in (("room", room), ("group", group)):
+            if is_given(given, what, without="to revoke all her tokens"):
+                limits += [{what: revoked_as(name, what)} for name in names_in([given], what)]
         if is_given(users, "users", without="to revoke all her tokens"):
             watched = _users([revoked_as(name, "users") for name in names_in(users, "users")])
             limits += [{"users": part} for part in _parts(watched.values())]

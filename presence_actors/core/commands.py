@@ -208,7 +208,7 @@ class Revoke(msgspec.Struct, frozen=True, tag=True):
     user: UserId | None
     #: Now by default. Refused if it is in the future.
     before: WallMs | None = None
-    #: A topic without namespace.
+    #: The topic of a room or a group, without namespace.
     room: str | None = None
     watched: list[UserId] = []
 

@@ -26,6 +26,7 @@ from presence_actors.core.commands import (
     http_session_id,
 )
 from presence_actors.core.entries import Activities, Meta
+from presence_actors.core.grants import GROUP
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -199,13 +200,14 @@ class PrivacyBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class RevocationBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The tokens and permits to refuse: by `user`, by `issued_before`, by both, or by `jti`.
 
-    `room` and `users` limit this to a room and to watched users, and match like a token's claims.
+    `room` or `group`, and `users`, limit this to what they name, and match like a token's claims.
     They need a `user`, and a `jti` needs its `exp`. Times are seconds since 1970.
     """
 
     # Null is refused. Otherwise a caller's missing user would revoke a whole namespace.
     user: str | UnsetType = UNSET
     room: str | UnsetType = UNSET
+    group: str | UnsetType = UNSET
     users: list[str] | UnsetType = UNSET
     issued_before: float | UnsetType = UNSET
     jti: str | int | UnsetType = UNSET
@@ -443,8 +445,7 @@ def revocation_of(body: RevocationBody) -> Revoke | RevokeToken:
     """
     if body.jti is not UNSET or body.exp is not UNSET:
         return _token_revocation_of(body)
-    if body.user is UNSET and body.room is not UNSET:
-        raise FrameRefused(ErrorCode.BAD_FRAME, "room requires user")
+    topic = _revoked_topic(body)
     if body.user is UNSET and body.users is not UNSET:
         raise FrameRefused(ErrorCode.BAD_FRAME, "users requires user, who may no longer watch them")
     if body.user is UNSET and body.issued_before is UNSET:
@@ -454,9 +455,20 @@ def revocation_of(body: RevocationBody) -> Revoke | RevokeToken:
         None
         if body.issued_before is UNSET
         else wall_of_seconds("issued_before", body.issued_before),
-        None if body.room is UNSET else room_topic(body.room, what="room"),
+        topic,
         [] if body.users is UNSET else _watched_users(body.users),
     )
+
+
+def _revoked_topic(body: RevocationBody) -> str | None:
+    if body.room is not UNSET and body.group is not UNSET:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give room, or group, not both")
+    if body.user is UNSET and (body.room is not UNSET or body.group is not UNSET):
+        what = "room" if body.group is UNSET else "group"
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{what} requires user")
+    if body.group is not UNSET:
+        return GROUP + identifier(body.group, what="group")
+    return None if body.room is UNSET else room_topic(body.room, what="room")
 
 
 def _watched_users(names: list[str]) -> list[UserId]:
@@ -478,7 +490,7 @@ def _token_revocation_of(body: RevocationBody) -> RevokeToken:
     if body != RevocationBody(jti=body.jti, exp=body.exp):
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            "jti names one token; leave out user, room, users and issued_before",
+            "jti names one token; leave out user, room, group, users and issued_before",
         )
     # Not normalised, since the claim is not.
     token_id = str(body.jti)

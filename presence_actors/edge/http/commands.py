@@ -29,7 +29,7 @@ from presence_actors.core.commands import (
     Withdraw,
 )
 from presence_actors.core.entries import Meta
-from presence_actors.core.grants import Scope
+from presence_actors.core.grants import GROUP, Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
@@ -319,6 +319,7 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     user: str | None = None
     room: str | None = None
+    group: str | None = None
     users: list[UserId] = []
     issued_before: int | None = None
     jti: str | None = None
@@ -375,11 +376,13 @@ async def revoke(call: Call) -> web.Response:
     result = await call.run(command)
     if isinstance(command, RevokeToken):
         return answer(Revoked(jti=command.token_id, exp=command.expires // 1_000))
-    before = (result.at or 0) // 1_000
+    before, topic = (result.at or 0) // 1_000, command.room or ""
+    group = topic.removeprefix(GROUP) if topic.startswith(GROUP) else None
     return answer(
         Revoked(
             user=command.user,
-            room=command.room,
+            room=None if group else command.room,
+            group=group,
             users=command.watched,
             issued_before=before,
         )

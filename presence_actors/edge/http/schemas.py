@@ -219,6 +219,7 @@ FIELDS: Final[dict[type, dict[str, Schema]]] = {
     http_bodies.RevocationBody: {
         "user": ID,
         "room": ROOM,
+        "group": ID,
         "users": array(ID, limits.BLOCKS_PER_COMMAND_MAX),
         "issued_before": {**_CLAIMED_TIME, "description": "Not in the future."},
         "jti": {
@@ -248,7 +249,14 @@ COMBINATIONS: Final[dict[type, Schema]] = {
     },
     http_bodies.RevocationBody: {
         "minProperties": 1,
-        "dependentRequired": {"room": ["user"], "users": ["user"], "jti": ["exp"], "exp": ["jti"]},
+        "not": {"required": ["room", "group"]},
+        "dependentRequired": {
+            "room": ["user"],
+            "group": ["user"],
+            "users": ["user"],
+            "jti": ["exp"],
+            "exp": ["jti"],
+        },
         "dependentSchemas": {"jti": {"maxProperties": 2}},
     },
 }

@@ -31,8 +31,8 @@ def server(app):
         yield server
 
 
-def ask(server, line, body=None, *, scopes=tuple(Scope)):
-    token = mint("shop", key=server.token_key, scopes=scopes, users=["ann"])
+def ask(server, line, body=None, *, scopes=tuple(Scope), token=None):
+    token = token or mint("shop", key=server.token_key, scopes=scopes, users=["ann"])
     connection = HTTPConnection(server.http_url.removeprefix("http://"), timeout=10)
     connection.request(
         *line.split(), body and json.dumps(body), {"Authorization": f"Bearer {token}"}
@@ -111,6 +111,23 @@ def test_one_call_gives_thousands_a_status_and_the_invisible_stay_so(server):
     found = [kit.intent(users[number]) for number in (0, 7, 1_500, -1)]
     assert [one.status for one in found] == ["dnd", "invisible", "dnd", "dnd"]
     assert (found[-1].text, found[-1].until) == ("on leave", found[0].until)
+
+
+def test_the_absent_of_a_group_are_its_members_who_use_no_device(server):
+    server.backend.set_group("design", ["gus", "hal"])
+    with server.connect("gus"):
+        server.wait_for("gus", "online")
+        assert server.backend.absent_in("design").away == ["hal"]
+
+
+def test_a_revoked_group_closes_and_her_others_stay_open(server):
+    token = server.token("gus", groups=["design", "sales"])
+    server.backend.revoke("gus", group="design")
+
+    def statuses():
+        return [ask(server, f"GET /v1/groups/{one}", token=token)[0] for one in ("design", "sales")]
+
+    until(lambda: statuses() == [403, 200], within_s=5, what="only one is closed")
 
 
 def test_pages_of_triggers_have_both_kinds_once(server):

@@ -235,6 +235,7 @@ def test_bad_blocks_are_refused_with_the_cause(fields: dict[str, Any], reason: s
         ({"user": "alice", "room": "team"}, Revoke(ALICE, room="room:team")),
         ({"jti": "e\u0308", "exp": 1_764_000_000}, RevokeToken("e\u0308", NOW)),
         ({"user": "alice", "users": ["b*", "eve", "b*"]}, Revoke(ALICE, watched=["b*", "eve"])),
+        ({"user": "alice", "group": "room:a"}, Revoke("alice", room="group:room:a")),
         ({"jti": 17, "exp": 1_764_000_000}, RevokeToken("17", NOW)),
     ],
 )
@@ -254,6 +255,9 @@ def test_each_form_of_a_revocation(fields: dict[str, Any], command: object) -> N
         ({"user": "alice", "users": ["bob", ""]}, r"users\[1\] is empty"),
         ({"user": "alice", "users": ["bob"] * (BLOCKS_PER_COMMAND_MAX + 1)}, "too_many"),
         ({"room": "team", "issued_before": 1}, "room requires user"),
+        ({"group": "team", "issued_before": 1}, "group requires user"),
+        ({"user": "alice", "group": ""}, "group is empty"),
+        ({"user": "alice", "room": "a", "group": "a"}, "not both"),
         ({"user": "alice", "room": "user:bob"}, "is a user topic"),
         ({"issued_before": NOW}, "issued_before = 1764000000000: give seconds"),
         ({"issued_before": -1}, "give seconds"),
