@@ -72,6 +72,7 @@ const resultOf = async (name, given) => {
 }
 
 const plain = async (result) => {
+  if (result?.move) return (await result.ready).members.map(({ user }) => user)
   if (result?.ready) return [...(await result.ready).who().keys()]
   if (result?.onStatus) {
     await objects.Client.setStatus("online") // Its answer follows that of the `sub`.
@@ -96,7 +97,7 @@ const orders = {
     const client = await connected($url, { token: $token, WebSocket })
     const [room, watch] = [client.join("c"), client.watch(["bob"])]
     await Promise.all([room.ready, client.activities.set("chess", {}), client.activities.set("game", {})])
-    objects = { Client: client, Room: room, Watch: watch, Typing: room.typing, Activities: client.activities }
+    objects = { Client: client, Room: room, Watch: watch, Group: client.group("team"), Typing: room.typing, Activities: client.activities }
   },
   async call(name, given) {
     try {

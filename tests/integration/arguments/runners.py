@@ -20,7 +20,10 @@ from tests.project_files import ROOT
 
 #: What the asyncio client's classes have for each other, and the blocking ones lack.
 _BETWEEN_CLASSES = {
-    *(f"PresenceClient.{name}" for name in ("ask", "watch_more", "watch_fewer", "forget")),
+    *(
+        f"PresenceClient.{name}"
+        for name in ("ask", "watch_more", "watch_fewer", "forget", "unlisten")
+    ),
     *(f"Watch.{name}" for name in ("has", "include", "exclude")),
 }
 
@@ -93,6 +96,8 @@ class Python:
     def _plain(self, result):
         if isinstance(result, blocking.Room):
             return list(result.who())
+        if isinstance(result, blocking.Group):
+            return [member.user for member in result.members]
         if isinstance(result, blocking.Watch):
             return list(result.statuses)
         if inspect.isgenerator(result):

@@ -32,6 +32,7 @@ class Scene:
         for user, name, room in [*devices, ("ivy", "desk", "a"), ("carl", "desk", "")]:
             kit.publish(user, name, rooms={room: {}} if room else {}, device=name, lease_s=3_600)
         kit.block("alice", "eve", "carl")
+        kit.set_group("team", ["alice", "bob"])
         kit.set_privacy("alice", last_seen="nobody")
         for name in ("call", "walk"):
             kit.set_activity("alice", name, {}, until=_ms_from_now(_DAY_S))
@@ -63,6 +64,7 @@ class Scene:
         (key,) = webhook_keys(self.server.webhook_key)
         proof = signature(key, id="m", timestamp=now, body=body.encode())
         opened = {"rooms": {"join": ["a", "c"], "say": ["c"]}, "users": ["bob", "carl"]}
+        opened["presence_groups"] = ["team"]
         return {
             "$url": self.server.url,
             "$key": self.server.token_key.decode(),
@@ -95,6 +97,7 @@ class Scene:
             }
         facts |= {f"alice hides from {user}" for user in kit.blocked("alice")}
         facts |= {f"bob shows to {user}" for user in {*USERS} - {*kit.blocked("bob")}}
+        facts |= {f"{user} is a member" for user in kit.group_members("team")}
         triggers = list(kit.triggers())
         facts |= {f"{one.id} waits for {one.user} in {one.room}" for one in triggers}
         new = [one for one in triggers if one.id not in ("seat", "lock")]
@@ -146,6 +149,7 @@ class Scene:
         verifier = TokenVerifier(self.server.token_key, is_open=True)
         signed = (verifier.verify_permit if is_permit(token) else verifier.verify)(token)
         topics = [*(f"room:{room}" for room in ROOMS), *(f"user:{user}" for user in USERS)]
+        topics += ["group:team", "group:board"]
         effects = {
             f"may {action} {topic}"
             for action, topic in itertools.product(Action, topics)

@@ -15,6 +15,7 @@ _HIDDEN = {"user": "alice", "join": ["a", "b"], "keep": ["a"], "visible_in": ["a
 _GRANTS = [
     *({"user": "alice", name: ["a"]} for name in _LISTS),
     {"user": "alice", "users": ["bob"]},
+    {"user": "alice", "groups": ["team"]},
     _HIDDEN,
 ]
 _TEXT = {"text": "lunch", "emoji": "x", "until": "$soon"}
@@ -88,6 +89,10 @@ KIT = {
     ],
     "Backend.revoke_token": [{"token_id": "of-alice", "until": "$soon"}],
     "Backend.forget": [{"user": "nobody"}],
+    "Backend.set_group": [{"name": "team", "members": ["eve"]}],
+    "Backend.update_group": [{"name": "team", "add": ["eve"], "remove": ["bob"]}],
+    "Backend.group": [{"name": "team", "start": 0, "size": 2}],
+    "Backend.group_members": [{"name": "team"}],
     "Backend.when_gone": [{"id": "new", "user": "alice", "room": "a", "after_s": 3_600}],
     "Backend.cancel_when_gone": [_TRIGGER],
     "Backend.when_back": [{"id": "new", "user": "bob", "room": "c"}],
@@ -106,8 +111,11 @@ PYTHON_CLIENT = {
     "connect": [
         {**_CONNECT, "encoding": "json", "knobs": Knobs(), "timeout_s": 5, "request_timeout_s": 5}
     ],
-    "PresenceClient.join": [{"room": "a", "meta": {"n": 1}, "status": "online", **_PERMIT}],
+    "PresenceClient.join": [
+        {"room": "a", "meta": {"n": 1}, "status": "online", "counts": False, **_PERMIT}
+    ],
     "PresenceClient.observe": [{"room": "a", "keys": ("a", "z"), "counts": False, **_PERMIT}],
+    "PresenceClient.group": [{"name": "team", "window": (0, 2), **_PERMIT}],
     "PresenceClient.watch": [{"users": ["carl"], **_PERMIT}],
     "PresenceClient.set_status": [{"status": "dnd"}],
     "PresenceClient.set_activity": [{"name": "game", "data": {"n": 1}}],
@@ -141,9 +149,10 @@ JS_CLIENT = {
         }
     ],
     "profileOf": [{"devices": []}],
-    "Client.join": [{"room": "a", "meta": {"n": 1}, **_RANGE}],
+    "Client.join": [{"room": "a", "meta": {"n": 1}, "counts": False, **_RANGE}],
     "Client.observe": [{"room": "a", **_RANGE}],
     "Client.count": [{"room": "a", **_OPENED}],
+    "Client.group": [{"name": "team", "window": {"size": 2}, **_OPENED}],
     "Client.watch": [{"users": ["carl"], **_OPENED}],
     "Client.setToken": [{"token": "$token"}],
     "Client.setStatus": [{"status": "dnd"}],
@@ -156,6 +165,8 @@ JS_CLIENT = {
     "Room.send": [{"event": "e", "payload": 1, "echo": False, "throttleMs": 50}],
     "Room.set": [{"meta": {"n": 1}}],
     "Room.patch": [{"fields": {"n": 1}}],
+    "Group.move": [{"start": 0, "size": 2}],
+    **{f"Group.on{event}": _HANDLER for event in ("Change", "Refused")},
     "Typing.onChange": _HANDLER,
     "Watch.onStatus": _HANDLER,
     "Watch.add": [{"users": ["carl"], **_OPENED}],
