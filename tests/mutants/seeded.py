@@ -1992,6 +1992,22 @@ MUTANTS: Final = (
         "certain",
     ),
     Mutant(
+        "give each invented namespace a turn",
+        "presence_actors/edge/driver/tenants.py",
+        "claim if claim in self._known else STRANGERS",
+        "claim",
+        "tests/unit/edge/driver/test_tenants.py",
+        "invented",
+    ),
+    Mutant(
+        "keep a storm at the head of the admissions",
+        "presence_actors/edge/driver/admission.py",
+        "self._lines.move_to_end(tenant)",
+        "pass",
+        "tests/unit/edge/driver/test_tenants.py",
+        "new_login",
+    ),
+    Mutant(
         "be certain of a frame that has waited in the fallback",
         "presence_actors/core/session/machine.py",
         "if self._heartbeat.woke_at is None",
