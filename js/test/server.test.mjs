@@ -121,6 +121,27 @@ test("rooms are listed and read together", async () => {
   assert.deepEqual(Array.from(await read(), ([name, room]) => [name, ...room.who().keys()]), [["ticket:1", "viewer"], ["ticket:2"]])
 })
 
+test("an absent user's return is posted, and a status for many keeps her text", async () => {
+  const posted = (id) => webhooks.find((one) => one.body.includes(`"id":"${id}"`))
+  const read = ({ headers, body }) => presence.readWebhook(headers, body)
+  await presence.setIntent("uma", { text: "on leave" })
+  await presence.updateIntents(["uma"], { status: "dnd" })
+  await until(async () => (await presence.intent("uma")).status === "dnd")
+  assert.equal((await presence.intent("uma")).text, "on leave")
+  assert.deepEqual((await presence.absent(["uma"])).away, ["uma"])
+
+  await presence.whenBack("call", { user: "uma" })
+  await presence.publish("uma", "desk", { device: "phone" })
+  await until(() => posted("call"))
+  assert.deepEqual(await read(posted("call")), { type: "presence.back", id: "call", namespace: "default", user: "uma" })
+  await until(async () => (await presence.attention(["uma"])).get("uma").devices.join() === "phone")
+  await presence.withdraw("uma", "desk")
+
+  await presence.whenBack("greet", { room: "porch" })
+  await server.fire("greet")
+  assert.deepEqual(await read(posted("greet")), { type: "presence.back", id: "greet", namespace: "default", room: "porch" })
+})
+
 test("a trigger is listed, cancelled, or fired without a wait", async () => {
   const shop = new Backend(server.urls, { key: server.key, namespace: "shop" })
   const lastGone = () => {
