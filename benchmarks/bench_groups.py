@@ -44,6 +44,7 @@ from presence_actors.wire.native import SUBPROTOCOL
 _ALL: Final = "all"
 _ACCOUNTS_PER_USER: Final = 4
 _GROUPS_PER_USER: Final = 20
+_CALLS_AT_ONCE: Final = 8
 _WINDOW: Final = 50
 _PATIENCE_S: Final = 60
 #: By then a gateway has dropped an index, and then its users.
@@ -67,9 +68,14 @@ class _Service:
         return AsyncBackend(f"http://127.0.0.1:{self.ports[0]}", key=self._key)
 
     async def declare(self, groups: Mapping[str, Sequence[str]]) -> None:
-        async with self.backend() as backend:
-            for name, users in groups.items():
+        waiting = iter(groups.items())
+
+        async def declare_in_turn() -> None:
+            for name, users in waiting:
                 await backend.set_group(name, {user: f"Name of {user}" for user in users})
+
+        async with self.backend() as backend:
+            await asyncio.gather(*(declare_in_turn() for _ in range(_CALLS_AT_ONCE)))
 
     async def present(self) -> int:
         async with self.backend() as backend:
