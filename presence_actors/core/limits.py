@@ -194,8 +194,8 @@ GROUP_LOAD_MS_MAX: Final = 10_000
 #: One connection's windows on one group, and the members in each. Beyond: the `sub` is refused.
 WINDOWS_PER_GROUP_MAX: Final = 4
 WINDOW_SIZE_MAX: Final = 200
-#: The time between two updates of a group's watchers.
-GROUP_ROUND_MS: Final = 1_000
+#: The time between two updates of a group's watchers. Each costs a write to nearly every client.
+GROUP_ROUND_MS: Final = 1_300
 #: Memory of a gateway for the users that each user has watched today. Beyond: the oldest watcher's
 #: day ends early. Ephemeral users have as much again. The limits are in `config.AbuseLimits`.
 WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024

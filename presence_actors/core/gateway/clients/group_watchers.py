@@ -15,6 +15,7 @@ from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.group_index import GroupIndex, Person
 from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import JITTER_MS
 from presence_actors.core.limits import GROUP_ROUND_MS
 from presence_actors.core.shared.groups import group_topic
 from presence_actors.core.shared.lease import NEVER
@@ -119,7 +120,7 @@ class GroupWatchers:
         if scheduler.work <= 0:
             self.timer.wake()
         if self._round_at == NEVER and (groups.changed or self._due):
-            self._round_at = now.next_multiple(GROUP_ROUND_MS, after_ms=GROUP_ROUND_MS // 20)
+            self._round_at = now.next_multiple(GROUP_ROUND_MS, after_ms=2 * JITTER_MS)
         self.timer.wake(self._round_at)
 
     def _publish(self, index: GroupIndex, connections: list[ConnectionId]) -> None:

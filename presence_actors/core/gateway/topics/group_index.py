@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Sequence
+from operator import itemgetter
 from typing import Final, NamedTuple
 from unicodedata import normalize
 
@@ -26,6 +27,7 @@ _COUNTED: Final = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatu
 Shown = tuple[UserStatus, str, str]
 #: A member in the order: by her section, her folded key and her id.
 _Place = tuple[int, str, UserId, Member, ShardId]
+_MEMBER: Final = itemgetter(3)
 
 
 class Doubted(NamedTuple):
@@ -150,12 +152,10 @@ class GroupIndex:
         places = self._order[window.start : window.start + window.size + len(mask)]
         if mask and places:
             places = self._masked(places, mask)[: window.size]
-        members = [
-            replace(member, status=UserStatus.UNKNOWN)
-            if section == _ABSENT and shard in doubted.unknown
-            else member
-            for section, _, _, member, shard in places
-        ]
+        members = [*map(_MEMBER, places)]
+        for at, (section, *_, shard) in enumerate(places) if doubted.unknown else ():
+            if section == _ABSENT and shard in doubted.unknown:
+                members[at] = replace(members[at], status=UserStatus.UNKNOWN)
         return Members(
             group=self.view.group,
             start=window.start,
