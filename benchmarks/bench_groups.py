@@ -150,7 +150,7 @@ def opening(context: RunContext) -> Iterator[Figure]:
     plan, service = _plan(context), _Service("ours")
     accounts = plan.users * _ACCOUNTS_PER_USER
     members, _ = _workspace(accounts)
-    everybody = DayPlan(users=accounts, accounts_per_user=1, friends=0, session_s=1e9)
+    everybody = DayPlan(users=accounts, accounts_per_user=1, friends=1, session_s=1e9)
     with started(service.system, everybody, make_schedule(everybody, 0).sessions) as (_, load):
         for first in range(0, accounts, plan.users):
             context.step(f"{first + plan.users:,} users have been online")
