@@ -2,9 +2,9 @@
 
 Everybody is in the group `all`, and in 19 of 1,999 others, whose sizes follow a power law.
 
-In `opening`, every user has been online before, and nobody watches anybody, so the gateway has to
-load all. `day` plays the day of `presence bench` against two clusters at once. In one, each client
-counts her 20 groups, and every fifth has a window on `all`, at the top or anywhere among the
+In `opening`, every user has been online before, and watches only one friend, so the gateway has to
+load nearly all. `day` plays the day of `presence bench` against two clusters at once. In one, each
+client counts her 20 groups, and every fifth has a window on `all`, at the top or anywhere among the
 online. `growth` compares the largest group with one of a tenth, so linear work has a ratio of 10.
 """
 

@@ -310,6 +310,7 @@ GATEWAYS_TRACKED_MAX: Final = 4_096
 DROPPED_ROWS_MAX: Final = 2_000
 #: Rows of one shard in a segment between a gateway and a worker. Beyond: further segments. A
 #: process that merged tens of thousands at once would be silent long enough to count as lost.
+#: A large topic that is loading may have twice as many records.
 ROWS_PER_SEGMENT_MAX: Final = 500
 #: Topics that are loaded for one segment. Beyond: further segments.
 TOPICS_PER_SEGMENT_MAX: Final = 500

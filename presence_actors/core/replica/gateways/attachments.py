@@ -272,7 +272,8 @@ class AttachedGateway:
             del self._opening[topic]
         for entries, records in islice(self._opening.values(), 1):
             rows += entries.take(ROWS_PER_SEGMENT_MAX - len(rows))
-            durable += records.take(ROWS_PER_SEGMENT_MAX - len(durable))
+            # Records cause no frames, so a large group can load in fewer ticks than a large room.
+            durable += records.take(2 * ROWS_PER_SEGMENT_MAX - len(durable))
         return opened
 
 
