@@ -148,7 +148,7 @@ def test_unused_features_add_no_byte_to_frames_or_rows(town):
     ann.post(PermitShown, town.permit({}))
     ann.send("set", topic="hall")
     status, diff = town.eve.take()
-    assert ann.welcome["caps"] == ["messages", "own"]
+    assert ann.welcome["caps"] == ["messages", "own", "groups"]
     assert [*status] == ["type", "user", "status", "devices", "since"]
     assert [*diff["joins"][0]] == ["ref", "key", "status", "device", "since", "meta", "intent"]
     rows = town.worker(0).replica(0).maps()[PRESENCE].all_rows()

@@ -25,7 +25,7 @@ from presence_actors.lab.sim.promise.judge import (
 )
 
 ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:5]
-NATIVE, STOCK, HTTP, STREAM, WEBHOOK = Interface
+NATIVE, STOCK, HTTP, STREAM, WEBHOOK, GROUP = Interface
 S = 1_000
 
 
@@ -186,7 +186,12 @@ def test_a_cut_excuses_no_doubt_within_a_side(side, breaches) -> None:
 
 @pytest.mark.parametrize(
     ("interface", "look", "second"),
-    [(NATIVE, MAYBE_ABSENT, 55), (WEBHOOK, MAYBE_ABSENT, 55), (NATIVE, MAYBE_PRESENT, 130)],
+    [
+        (NATIVE, MAYBE_ABSENT, 55),
+        (WEBHOOK, MAYBE_ABSENT, 55),
+        (NATIVE, MAYBE_PRESENT, 130),
+        (GROUP, MAYBE_ABSENT, 130),
+    ],
 )
 def test_the_marks_of_a_lost_machine_end_in_time(interface, look, second) -> None:
     record = during_a_fault_of("x", Stay("x", 0, 10 * S, has_died=True))

@@ -136,3 +136,14 @@ def test_0_5_keeps_a_trigger_for_an_arrival_and_never_takes_it_for_a_leave(machi
     with machine.serving(ROOT, quick) as (url, _), connect(url, "dev:ann") as client:
         client.join("table")
         until(lambda: len(machine.posted()) == 3, within_s=10, what="both fire")
+
+
+def test_0_5_keeps_the_members_of_a_group(machine, tmp_path):
+    old = source_of(RELEASE, tmp_path)
+    with machine.serving(ROOT) as (_, backend):
+        backend.set_group("team", {"ann": "Ann", "bob": ""})
+        backend.update_group("team", remove=["bob"])
+    with machine.serving(old, "--shards=3") as (url, _):
+        visit(url, "ann")
+    with machine.serving(ROOT) as (_, backend):
+        assert backend.group_members("team") == {"ann": "Ann"}

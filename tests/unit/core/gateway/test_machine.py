@@ -83,7 +83,7 @@ def test_a_hello_is_answered_by_a_welcome_with_a_session_that_resumes() -> None:
         server_ms=WallMs(WALL + stage.at),
         gateway="a/g0",
         gateways=["ws://g0", "ws://g1"],
-        caps=["messages", "own"],
+        caps=["messages", "own", "groups"],
     )
     resumed = stage.says(again := stage.connects(), Hello(session=welcome.session, resume=1))
     assert [type(message) for message in told(resumed, again)] == [Welcome]
