@@ -1,7 +1,7 @@
-"""Groups the tests that start a Ray. One pytest worker runs a group, in order.
+"""Groups the tests that start a Ray, and gives those with sockets a state folder.
 
-These tests mostly wait, so up to three workers share two cores. More would slow each other enough
-to fail scenarios with a time bound.
+One pytest worker runs a group, in order. These tests mostly wait, so up to three workers share two
+cores. More would slow each other enough to fail scenarios with a time bound.
 """
 
 from pathlib import Path
@@ -47,3 +47,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if group := _group_of(item):
             item.add_marker(pytest.mark.xdist_group(group))
     items.sort(key=_rank)
+
+
+@pytest.fixture(autouse=True)
+def _own_state_folder(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a test's servers out of the state folder of the person who runs it."""
+    if request.node.get_closest_marker("sockets") is not None:
+        states = request.getfixturevalue("tmp_path_factory").mktemp("states")
+        monkeypatch.setenv("PRESENCE_STATE_DIR", str(states))

@@ -20,7 +20,7 @@ def test_the_service_of_the_page_takes_a_trigger(tmp_path):
     script = script.replace("public_url =", "# public_url =")  # There is no proxy.
     subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)  # noqa: S607
     with (
-        serving("--config=presence.toml", folder=tmp_path, XDG_STATE_HOME=str(tmp_path)) as served,
+        serving("--config=presence.toml", folder=tmp_path) as served,
         Backend(served.http_url, key=(tmp_path / "jwt.key").read_bytes()) as backend,
     ):
         backend.when_gone("seat", user="eve")
