@@ -39,8 +39,9 @@ def test_bad_requests_name_their_cause_and_change_nothing():
         token = mint("app", key=server.token_key, scopes=[Scope.GROUPS, Scope.READ])
         data, headers = body and json.dumps(body).encode(), {"Authorization": f"Bearer {token}"}
         url = f"{server.http_url}/v1/groups/team{path}"
+        request = urllib.request.Request(url, data, headers, method=method)  # noqa: S310
         with pytest.raises(urllib.error.HTTPError) as raised:
-            urllib.request.urlopen(urllib.request.Request(url, data, headers, method=method))
+            urllib.request.urlopen(request)  # noqa: S310
         with raised.value as response:
             return json.load(response)["message"]
 
