@@ -111,7 +111,7 @@ class Admitted(msgspec.Struct, frozen=True):
     is_orderly_close: Callable[[int, str], bool]
     #: Where the upgrade waits for its turn, if the client accepts no retry delay afterwards.
     gate: AdmissionGate | None = None
-    #: Whose turn it takes there.
+    #: Its namespace in that queue.
     tenant: str = DEFAULT_NAMESPACE
     #: The largest accepted frame, in bytes. Beyond: close 1009.
     frame_bytes_max: int = CLIENT_FRAME_BYTES_MAX

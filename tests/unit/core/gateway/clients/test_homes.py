@@ -1,4 +1,4 @@
-"""Whom a gateway sends on to a home, and whom it keeps."""
+"""Tests which clients a gateway sends on to their home, and which it keeps."""
 
 from presence_actors.core.effects import GatewayEffect
 from presence_actors.core.events import ClientConnected, ShedRequested
