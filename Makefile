@@ -1,9 +1,8 @@
-# Development tasks. Needs make and Python 3.11 to 3.14.
+# Development tasks. Needs make, and the Python of .python-version, which is the newest that Ray has a build for.
 # `make TARGET ARGS="..."` passes ARGS to the target's command.
 
-# Tried in order; the first that Ray supports and that has pip's installer creates the environment.
-# The system's comes first: it is built with profile-guided optimisation, which pyenv's is not.
-PYTHON ?= /usr/bin/python3.11 python3.11 python3 python3.12 python3.13 python3.14
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
 VENV ?= .venv
 BIN := $(VENV)/bin
 # Newer than the lock file if and only if all its packages are installed.
@@ -50,18 +49,12 @@ venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this wh
 # Creates an empty environment in the folder $(1). One that exists stays, since a second Python
 # would break it.
 define create
-	@python=; for candidate in $(PYTHON); do \
-	  if $$candidate -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then \
-	    python=$$candidate; break; \
-	  fi; \
-	done; \
-	if [ -z "$$python" ]; then \
-	  echo "presence-actors needs Python 3.11 to $(NEWEST_PYTHON), as Ray does, but found none among: $(PYTHON)." \
-	    "Install one (on Debian, with python3-venv), or give its path: make venv PYTHON=/path/to/python3.11" >&2; \
-	  exit 1; \
-	fi; \
-	echo "Creating $(1) from $<; the first time takes a minute or two."; \
-	$(1)/bin/python -m pip --version >/dev/null 2>&1 || $$python -m venv $(1)
+	@$(PYTHON) -c 'import ensurepip, sys; sys.exit(not sys.version.startswith("$(PYTHON_VERSION)."))' 2>/dev/null || { \
+	  echo "This needs Python $(PYTHON_VERSION) with venv, and $(PYTHON) is not that. Install it, for example with" \
+	    "'uv python install $(PYTHON_VERSION)', or give its path: make venv PYTHON=/path/to/python$(PYTHON_VERSION)" >&2; \
+	  exit 1; }
+	@echo "Creating $(1) from $<; the first time takes a minute or two."
+	@$(1)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(1)
 endef
 
 # The installed metadata has a copy of the version, which is in __init__.py.
@@ -154,7 +147,7 @@ node-packages: tests/node/node_modules js/node_modules
 	@if command -v npm >/dev/null; then \
 	  cd $* && npm ci --loglevel=error --no-audit --no-fund && touch node_modules; \
 	else \
-	  echo "npm was not found, so $@ cannot be installed: install Node.js 20 or newer." >&2; \
+	  echo "npm was not found, so $@ cannot be installed: install Node.js 26 or newer." >&2; \
 	fi
 
 test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoenix clients
@@ -271,21 +264,19 @@ dist: $(STAMP)  ## build both wheels, their source archives and the npm package 
 	rm -rf dist
 	$(BIN)/python -m hatchling build -d dist
 	cd client-wheel && $(abspath $(BIN))/python -m hatchling build -d ../dist
-	@command -v npm >/dev/null || { echo "The npm package needs npm: install Node.js 20 or newer." >&2; exit 1; }
+	@command -v npm >/dev/null || { echo "The npm package needs npm: install Node.js 26 or newer." >&2; exit 1; }
 	npm pack --loglevel=error --pack-destination dist ./js
 
-# pip-compile runs in a separate environment, so that it does not end up in the lock files.
-# Extras are kept: pip 23 treats `coverage==X` and `coverage[toml]>=Y` as two packages, and refuses
-# the second as soon as a release newer than X exists.
-RESOLVE = build/lock/bin/pip-compile --quiet --generate-hashes --allow-unsafe --no-strip-extras --no-header \
-	  --no-emit-index-url --no-emit-trusted-host --no-emit-find-links $(ARGS)
+# uv has an environment of its own, so that it does not end up in the lock files.
+RESOLVE = build/lock/bin/uv pip compile --quiet --generate-hashes --no-header --no-strip-markers \
+	  --python $(BIN)/python $(ARGS)
 
 lock: $(STAMP)  ## regenerate the lock files (ARGS="--upgrade")
 	$(BIN)/python -m venv build/lock
-	build/lock/bin/python -m pip install $(PIP_OPTIONS) pip-tools
+	build/lock/bin/python -m pip install $(PIP_OPTIONS) --upgrade uv
 	$(RESOLVE) --all-extras --output-file requirements.lock pyproject.toml
 	$(BIN)/python -m tests.lowest >build/lowest.in
-	$(RESOLVE) --no-annotate --output-file requirements-lowest.lock build/lowest.in
+	$(RESOLVE) --no-annotate --only-binary :all: --output-file requirements-lowest.lock build/lowest.in
 	$(RESOLVE) --no-annotate --output-file examples/community/requirements.lock examples/community/requirements.txt
 
 clean:  ## remove caches and build output, but keep the environment
