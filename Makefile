@@ -14,8 +14,7 @@ LOWEST := $(ENVIRONMENTS)/lowest
 NEWEST := $(ENVIRONMENTS)/newest
 RECIPES := $(ENVIRONMENTS)/recipes
 COMMUNITY := $(ENVIRONMENTS)/community
-# The newest Python that Ray supports.
-NEWEST_PYTHON := 3.14
+NEWEST_PYTHON := 3.15
 
 # Print only errors.
 PIP_OPTIONS := -qq --disable-pip-version-check
@@ -170,22 +169,9 @@ test-lowest: $(LOWEST)/.installed  ## test codecs, gateways and clients with the
 	$(LOWEST)/bin/python -m pytest -n 3 -m "$(QUICK) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
 	  $(addprefix tests/integration/,client edge embedded/test_server.py links) $(ARGS)
 
-# A link to an installed Python of that version, or else one from conda-forge or uv.
-$(NEWEST)-python/bin/python:
-	@if python=$$(python$(NEWEST_PYTHON) -c 'import sys; print(sys.executable)' 2>/dev/null); then \
-	  $$python -m venv --without-pip $(NEWEST)-python; \
-	elif conda=$$(command -v micromamba || command -v conda); then \
-	  $$conda create -qy -p $(abspath $(NEWEST))-python -c conda-forge python=$(NEWEST_PYTHON) python-gil; \
-	elif command -v uv >/dev/null; then \
-	  uv venv -q --python $(NEWEST_PYTHON) $(NEWEST)-python; \
-	else \
-	  echo "Install Python $(NEWEST_PYTHON), or one of micromamba, conda and uv to fetch it." >&2; exit 1; \
-	fi
-
-test-newest: $(NEWEST)-python/bin/python  ## run the quick tests with the newest Python that Ray supports, and the newest Ray
-	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON=$<
-	$(NEWEST)/bin/python -m pip install $(PIP_OPTIONS) --upgrade ray
-	@$(MAKE) --no-print-directory test VENV=$(NEWEST)
+test-newest:  ## run the quick tests that need no Ray with the newest Python
+	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON_VERSION=$(NEWEST_PYTHON) PYTHON=python$(NEWEST_PYTHON)
+	@$(MAKE) --no-print-directory test VENV=$(NEWEST) QUICK="$(QUICK) and not ray"
 
 # Ray Serve changes how Ray starts, so these have an environment of their own.
 test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and Ray Serve

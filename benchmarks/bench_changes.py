@@ -9,8 +9,6 @@ On two cores, try `--large 16 --pulse 500 --clients 320 --rate 10`. Without the 
 overload them: their links time out, and the restart does not finish.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -5,8 +5,6 @@ CPU time is read while the console is closed, open, and closed again. Then one t
 of refusals, which must not push out those of another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

@@ -8,8 +8,6 @@ client counts her 20 groups, and every fifth has a window on `all`, at the top o
 online. `growth` compares the largest group with one of a tenth, so linear work has a ratio of 10.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -10,8 +10,6 @@ feature. The command line is exempt from that, since each call starts Python. Th
 the figures that have missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -12,8 +12,6 @@ In `rush`, 12,000 clients of one tenant come within a second, and each watches 2
 last is in, another tenant has five logins a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

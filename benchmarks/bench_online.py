@@ -4,8 +4,6 @@ The clients send 500 pings a second, and none should wait more than 100 ms for i
 fails if a count is wrong, if a list is not complete, or if a watcher gets a mark.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence

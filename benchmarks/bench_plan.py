@@ -8,8 +8,6 @@ costs: work that occurs together, such as a write and its merges, can trade cost
 own processes are measured while idle, and bytes are without TCP/IP headers.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import os
 import platform

@@ -5,8 +5,6 @@ callers set intents, blocks, revocations and triggers over HTTP, each as soon as
 confirmed. They use bare sockets, so that the service is what limits them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

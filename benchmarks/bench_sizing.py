@@ -3,8 +3,6 @@
 `presence bench --workload growth` measures what more nodes carry.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -9,8 +9,6 @@ unless exactly those are posted, each once, and no watcher gets a mark. Two core
 spare for it, so run it on an idle machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

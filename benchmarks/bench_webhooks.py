@@ -6,8 +6,6 @@ cut's. One worker sends all confirmations, so the clients of its node wait meanw
 pings measure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

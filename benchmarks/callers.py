@@ -1,7 +1,5 @@
 """The Python callers of `bench_interfaces`: clients, kits, plain HTTP and the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

@@ -4,8 +4,6 @@ A full client would spend more on a frame than the gateway does, so the load gen
 itself. These validate only as much as their counts require.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Counts the marks that watchers get, which show that a server has seemed silent to another."""
 
-from __future__ import annotations
-
 import asyncio
 
 from presence_actors import connect

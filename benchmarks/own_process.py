@@ -1,7 +1,5 @@
 """Runs an object in a process of its own, so that its CPU and memory count separately."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import signal
@@ -80,7 +78,7 @@ def _serve(create: Callable[[], object], pipe: Connection) -> None:
         while True:
             try:
                 command, arguments = await asyncio.to_thread(pipe.recv)
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 return
             try:
                 pipe.send(await getattr(target, command)(**arguments))

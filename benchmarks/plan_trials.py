@@ -1,7 +1,5 @@
 """Measures the CPU, memory and bytes of real clusters under workloads of the capacity model."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -430,7 +428,9 @@ class _Meter:
             "cpu_us": round(cpu.share * 1e6),
             "memory_bytes": memory,
             "client_bytes": round((sum(self._command("count_bytes")) - client_bytes) / cpu.seconds),
-            "link_bytes": round(sum(map(_sent_per_s, links, self._local.cluster.sample_links()))),
+            "link_bytes": round(
+                sum(map(_sent_per_s, links, self._local.cluster.sample_links(), strict=False))
+            ),
         }
         self._command("rest")
         busy = round(self._waits.busy_share(), 2)

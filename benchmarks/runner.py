@@ -1,7 +1,5 @@
 """The command line of every benchmark: runs its sections, and reports their figures."""
 
-from __future__ import annotations
-
 import argparse
 import resource
 import signal

@@ -9,7 +9,7 @@ As a program, it prints `bytes_per_entry` of its two arguments, which needs a fr
 import gc
 import importlib
 import sys
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgpack
 import numpy as np
@@ -27,8 +27,8 @@ START = 1_764_000_000_000 << 16
 EPOCH = 1 << 32
 WALL_MS = (START >> 16) + 10_000_000
 
-Row: TypeAlias = tuple[int, int, int, int, int]
-Dict: TypeAlias = dict[bytes, Row]
+type Row = tuple[int, int, int, int, int]
+type Dict = dict[bytes, Row]
 
 
 class Load:

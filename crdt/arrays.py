@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Final, overload
 
 import numpy as np
 
@@ -11,7 +11,8 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike, NDArray
 
-    Part: TypeAlias = slice[int | None, int | None, None]
+type Part = slice[int | None, int | None, None]
+type Objects = NDArray[np.object_[object]]
 
 # Records of 64-bit words, which keep fields that are read together in one cache line.
 #
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
 # batch of scattered rows. So the fields that a merge compares form one 32-byte record, which never
 # straddles two lines. A `Field` presents one field of all records as a column.
 
-Number = TypeVar("Number", np.uint64, np.uint32, np.uint16, np.uint8)
-Item = TypeVar("Item", np.int64, np.uint64)
 
 #: The size of a cache line, in words.
 _LINE: Final = 8
@@ -67,7 +66,9 @@ def run_of(rows: NDArray[np.int64]) -> slice[int, int, None] | None:
     return slice(first, last + 1)
 
 
-def places_where(marked: NDArray[Number | np.int64 | np.bool_]) -> NDArray[np.int64]:
+def places_where[Number: (np.uint64, np.uint32, np.uint16, np.uint8)](
+    marked: NDArray[Number | np.int64 | np.bool_],
+) -> NDArray[np.int64]:
     """Return the indices of nonzero items, a microsecond faster than `np.flatnonzero`.
 
     >>> places_where(np.array([False, True, True])).tolist()
@@ -77,12 +78,14 @@ def places_where(marked: NDArray[Number | np.int64 | np.bool_]) -> NDArray[np.in
     return places
 
 
-def taken_at(column: NDArray[Item], places: NDArray[np.int64]) -> NDArray[Item]:
+def taken_at[Item: (np.int64, np.uint64)](
+    column: NDArray[Item], places: NDArray[np.int64]
+) -> NDArray[Item]:
     """Return the items at ascending indices, or the column itself if all are selected."""
     return column if len(places) == len(column) else column.take(places, axis=0)
 
 
-class Field(Generic[Number]):
+class Field[Number: (np.uint64, np.uint32, np.uint16, np.uint8)]:
     """One field of all records, read and written by row number.
 
     >>> table = records_of(3, 4)

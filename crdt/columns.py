@@ -12,7 +12,7 @@ Every reader validates its input and raises `DecodeError`.
 from __future__ import annotations
 
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 import numpy as np
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    Narrow: TypeAlias = np.uint8 | np.uint16 | np.uint32 | np.uint64
+    type Narrow = np.uint8 | np.uint16 | np.uint32 | np.uint64
 
 _DTYPE_OF_WIDTH: Final = {1: "<u1", 2: "<u2", 4: "<u4", 8: "<u8"}
 #: The narrowest dtype for a number, indexed by its length in bytes.
@@ -78,7 +78,7 @@ def write_numbers(numbers: NDArray[np.uint64] | NDArray[np.uint8] | Sequence[int
         try:
             # Most inputs are small lengths, for which building an array would dominate the cost.
             return bytes(numbers)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             pass
     elif numbers.dtype == np.uint8:
         return numbers.tobytes()
@@ -248,4 +248,4 @@ def _read_pieces(
         bounds = list(accumulate(column.tolist(), initial=0))
     if bounds[-1] != size:
         raise DecodeError(where, f"lengths add up to {bounds[-1]}, but there are {size}")
-    return map(slice, bounds, bounds[1:])
+    return map(slice, bounds, bounds[1:], strict=False)

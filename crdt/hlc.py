@@ -22,8 +22,6 @@ The clock never reads the time: every call takes the current wall time as an arg
 Based on Kulkarni et al., "Logical Physical Clocks" (2014). The carry of rule 2 is an addition.
 """
 
-from __future__ import annotations
-
 from typing import Final, NewType
 
 from crdt.errors import CrdtError, StampTooFar

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Final, Self
 
 import numpy as np
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from crdt.rows import Key
 
 #: The two 64-bit halves of a hash: for the topic, and for the whole key.
-Words: TypeAlias = tuple[int, int]
+type Words = tuple[int, int]
 
 _SECRET_SIZE_MAX: Final = 64
 _HALF_SIZE: Final = 8

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
+    from crdt.arrays import Objects
+
 #: The first byte of an encoded packed delta: version 3, plus a flag for hashed keys.
 PACKED_VERSION: Final = 0x83
 #: The default size limit of `PackedDelta.decode`, in bytes.
@@ -121,8 +123,8 @@ class PackedRows:
         statuses: NDArray[np.uint8],
         holders: tuple[str, ...],
         holder_of: NDArray[np.int64],
-        ids: NDArray[np.object_] | None,
-        values: NDArray[np.object_] | None,
+        ids: Objects | None,
+        values: Objects | None,
         fingerprint: bytes,
     ) -> None:
         self.keys = keys
@@ -261,12 +263,13 @@ class PackedRows:
             fingerprint=self.fingerprint,
         )
 
-    def with_ids(self, places: NDArray[np.int64], keys: NDArray[np.object_]) -> PackedRows:
+    def with_ids(self, places: NDArray[np.int64], keys: Objects) -> PackedRows:
         """Return a copy with the full keys set at these indices."""
         ids = np.full(len(self), None, dtype=np.object_) if self.ids is None else self.ids.copy()
         ids[places] = keys
         fields = {name: getattr(self, name) for name in PackedRows.__slots__}
-        return PackedRows(**fields | {"ids": ids})
+        fields["ids"] = ids
+        return PackedRows(**fields)
 
     def places_of(self, hasher: KeyHasher, keys: Sequence[Key]) -> NDArray[np.int64]:
         """Return the indices of the rows with these keys, ascending. Use it for few keys."""
@@ -427,7 +430,7 @@ def _named(names: tuple[str, ...], index: NDArray[np.int64]) -> list[str]:
     return [names[place] for place in index.tolist()]
 
 
-def _listed(column: NDArray[np.object_] | None) -> list[object] | None:
+def _listed(column: Objects | None) -> list[object] | None:
     """Return an object column as a list, or None if all items are empty."""
     items = [] if column is None else [item or None for item in column.tolist()]
     return items if any(items) else None
@@ -447,18 +450,18 @@ def _used(
     return _factored([names[place] for place in index.tolist()])
 
 
-def _objects(items: Sequence[object]) -> NDArray[np.object_]:
+def _objects(items: Sequence[object]) -> Objects:
     """Build an object column. `np.array` would turn equal-length tuples into a 2-D array."""
     return np.fromiter(items, dtype=np.object_, count=len(items))
 
 
-def _values_column(values: Sequence[bytes]) -> NDArray[np.object_] | None:
+def _values_column(values: Sequence[bytes]) -> Objects | None:
     if not any(values):
         return None
     return _objects(values if all(values) else [value or None for value in values])
 
 
-def _write_ids(ids: NDArray[np.object_] | None) -> dict[str, object] | None:
+def _write_ids(ids: Objects | None) -> dict[str, object] | None:
     if ids is None:
         return None
     places: list[int] = []
@@ -476,7 +479,7 @@ def _write_ids(ids: NDArray[np.object_] | None) -> dict[str, object] | None:
     }
 
 
-def _read_ids(obj: object, count: int) -> NDArray[np.object_] | None:
+def _read_ids(obj: object, count: int) -> Objects | None:
     if obj is None:
         return None
     fields = read_map(obj, ("count", "places", "topics", "keys", "sessions"), "packed.ids")
@@ -493,7 +496,7 @@ def _read_ids(obj: object, count: int) -> NDArray[np.object_] | None:
     return _spread_out(keys, places, count)
 
 
-def _write_values(values: NDArray[np.object_] | None) -> dict[str, object] | None:
+def _write_values(values: Objects | None) -> dict[str, object] | None:
     if values is None:
         return None
     places: list[int] = []
@@ -505,7 +508,7 @@ def _write_values(values: NDArray[np.object_] | None) -> dict[str, object] | Non
     return {"count": len(blobs), "places": write_numbers(places), "blobs": write_blobs(blobs)}
 
 
-def _read_values(obj: object, count: int) -> NDArray[np.object_] | None:
+def _read_values(obj: object, count: int) -> Objects | None:
     if obj is None:
         return None
     fields = read_map(obj, ("count", "places", "blobs"), "packed.values")
@@ -522,9 +525,7 @@ def _read_places(obj: object, size: int, count: int, where: str) -> NDArray[np.i
     return places.view(np.int64)
 
 
-def _spread_out(
-    items: Sequence[object], places: NDArray[np.int64], count: int
-) -> NDArray[np.object_] | None:
+def _spread_out(items: Sequence[object], places: NDArray[np.int64], count: int) -> Objects | None:
     if not items:
         return None
     column = np.full(count, None, dtype=np.object_)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
@@ -32,7 +32,7 @@ _DELTA_VERSION: Final = 1
 _REQUEST_VERSION: Final = 0x81
 _LIVE: Final = 1
 #: A value comes back as its writer has set it, which no type can say.
-_Value: TypeAlias = Any  # type: ignore[explicit-any]
+type _Value = Any  # type: ignore[explicit-any]
 
 
 class ReplicatedMap:

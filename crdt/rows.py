@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from itertools import chain, pairwise
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 import numpy as np
 
@@ -43,9 +43,8 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-Number = TypeVar("Number", np.uint8, np.uint64)
 #: (topic, key, session). This package interprets only the topic, and only for the topic index.
-Key: TypeAlias = tuple[str, str, str]
+type Key = tuple[str, str, str]
 
 #: The status of a tombstone. All other statuses are live, and opaque to this package.
 REMOVED: Final = 0
@@ -263,6 +262,7 @@ class Rows:
             self.statuses.tolist(),
             self.holders,
             self.values,
+            strict=False,
         )
 
     def __eq__(self, other: object) -> bool:
@@ -325,7 +325,7 @@ class Rows:
         )
 
 
-def _column(
+def _column[Number: (np.uint8, np.uint64)](
     numbers: NDArray[np.uint64] | NDArray[np.uint8] | Sequence[int], kind: type[Number]
 ) -> NDArray[Number]:
     """Convert integers to a column. Raise `OverflowError` if one does not fit, even in an array."""

@@ -11,7 +11,7 @@ kind: RayCluster
 metadata:
   name: presence
 spec:
-  rayVersion: "2.60.0"
+  rayVersion: "2.61.0"
   authOptions: {mode: token, secretName: presence}
   gcsFaultToleranceOptions:
     redisAddress: presence-valkey:6379

@@ -26,7 +26,7 @@ BOUNDS_MS = (1_060, 1_100, 1_500, 2_000, 2_020, 2_040, 2_080, 2_500)
 class Detector(Site):
     """Shows its own users, and those in the latest heartbeat of each site that it trusts."""
 
-    def __init__(self, world: ModelWorld, number: int, sites: list["Detector"], bound: int) -> None:
+    def __init__(self, world: ModelWorld, number: int, sites: list[Detector], bound: int) -> None:
         super().__init__(world, number)
         self.sites, self.bound_ms = sites, bound
         #: For each site, the status of each of its users, and until when the site is trusted.

@@ -29,7 +29,7 @@ def phi(intervals: deque[int], silence_ms: int) -> float:
 class PhiSite(Site):
     """Stores the newest copy of each session, with the site that wrote it. It relays nothing."""
 
-    def __init__(self, world: ModelWorld, number: int, sites: list["PhiSite"]) -> None:
+    def __init__(self, world: ModelWorld, number: int, sites: list[PhiSite]) -> None:
         super().__init__(world, number)
         self.sites = sites
         self.heard_ms = {site: 0 for site in world.sites if site != number}

@@ -193,7 +193,7 @@ def _part(found, expected):
     if isinstance(found, dict) and isinstance(expected, dict):
         return {key: _part(found.get(key), expected[key]) for key in expected}
     if isinstance(found, list) and isinstance(expected, list) and len(found) == len(expected):
-        return list(map(_part, found, expected))
+        return list(map(_part, found, expected, strict=False))
     return found
 
 

@@ -1,7 +1,5 @@
 """Drives a Phoenix dialog in tests, with decoded frames and a machine that grants everything."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Provides real reports of experiments, for the tests of their pages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Drives a Supabase dialog in tests."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from presence_actors.core.ids import Namespace, UserId

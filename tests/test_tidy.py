@@ -59,6 +59,13 @@ def test_the_source_keeps_the_house_rules():
     assert not report(broken)
 
 
+def test_a_module_that_imports_only_for_types_keeps_its_annotations_as_text():
+    """Otherwise `inspect.signature` raises, which Ray calls for each method of an actor."""
+    texts = {name_of(path): text_of(path) for path in python_files("crdt", "presence_actors")}
+    for name, text in texts.items():
+        assert ("if TYPE_CHECKING:" in text) == ("import annotations\n" in text), name
+
+
 @pytest.mark.parametrize(
     "line",
     [

@@ -27,7 +27,7 @@ jobs:
         run: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["long", "fresh"]' || '["gate"]') }}
     # The scripts install Debian's packages, and some tests make namespaces, which needs privileges.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --shm-size=4g
     steps:
       - uses: actions/checkout@v5
@@ -38,9 +38,14 @@ jobs:
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2 # for the programs of the stages `phones` and `rivals`
         if: matrix.run == 'long'
+      - uses: astral-sh/setup-uv@v7
+        if: matrix.run == 'long'
+      - name: Python for the stage `newest`
+        if: matrix.run == 'long'
+        run: UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.15
       - name: Gate
         if: matrix.run == 'gate'
         timeout-minutes: 40

@@ -8,7 +8,7 @@ Origins and holders are few, but appear in every row, so `Names` interns them as
 from __future__ import annotations
 
 from itertools import repeat
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
+    from crdt.arrays import Objects
     from crdt.key_hash import KeyHasher, Words
 
 
@@ -220,7 +221,7 @@ class Entries:
         table = self.table
         heads = table.heads.take(rows, axis=0, mode="clip")
         statuses, origins, origin_of, holders, holder_of = self._split_marks(rows)
-        ids: NDArray[np.object_] | None = None
+        ids: Objects | None = None
         if table.ids is not None:
             needs_key = table.births.take(rows) > known >> BIRTH_SHIFT
             if needs_key.any():
@@ -261,7 +262,7 @@ class Entries:
             *_numbered(self.holders, of_holders),
         )
 
-    def require_own_hashes(self, keys: NDArray[np.uint64], ids: NDArray[np.object_]) -> None:
+    def require_own_hashes(self, keys: NDArray[np.uint64], ids: Objects) -> None:
         """Raise `DecodeError` if a full key does not match its hash."""
         mismatched = places_where((self._hasher.hash_many(ids.tolist()) != keys).any(axis=1))
         if len(mismatched):
@@ -311,7 +312,7 @@ class Entries:
 
     # Batches.
 
-    def add(self, keys: NDArray[np.uint64], ids: NDArray[np.object_] | None) -> NDArray[np.int64]:
+    def add(self, keys: NDArray[np.uint64], ids: Objects | None) -> NDArray[np.int64]:
         """Allocate and return rows for distinct new keys. Call `put` next."""
         count = len(keys)
         self.reserve(count)
@@ -427,10 +428,7 @@ def _id_missing() -> CrdtError:
     )
 
 
-Name = TypeVar("Name", bound=str)
-
-
-class Names(Generic[Name]):
+class Names[Name: str]:
     """Maps names to numbers and back. Number 0 is reserved for the *null* name.
 
     >>> names = Names[str]("")

@@ -35,7 +35,7 @@ _TAGS: Final = Struct("4xI" * _SLOTS)
 _PACK_MULTIPLIER: Final = np.uint32(0x01020408)
 _PACK_SHIFT: Final = np.uint32(24)
 #: The index of the lowest set bit of a 4-bit number; -1 for zero.
-_FIRST: Final = np.array([-1, 0, 1, 0, 2, 0, 1, 0, 3, 0, 1, 0, 2, 0, 1, 0])
+_FIRST: Final[NDArray[np.int64]] = np.array([-1, 0, 1, 0, 2, 0, 1, 0, 3, 0, 1, 0, 2, 0, 1, 0])
 
 
 class KeyIndex:
@@ -343,9 +343,8 @@ def _tags(last: NDArray[np.uint64]) -> NDArray[np.uint64]:
 
 def _first_of(marked: NDArray[np.bool_]) -> NDArray[np.int64]:
     """Return the index of the first true item in each row of bool[n, 4], or -1."""
-    return _FIRST.take(
-        marked.view("<u4").reshape(-1) * _PACK_MULTIPLIER >> _PACK_SHIFT, mode="clip"
-    )
+    bits: NDArray[np.uint32] = marked.view("<u4").reshape(-1) * _PACK_MULTIPLIER >> _PACK_SHIFT
+    return _FIRST.take(bits, mode="clip")
 
 
 def _buckets_for(count: int) -> int:

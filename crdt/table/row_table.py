@@ -14,7 +14,7 @@ Their columns are allocated on first use, so a map without them pays nothing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
@@ -23,10 +23,9 @@ from crdt.arrays import Field, places_where, records_of, run_of
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
+    from crdt.arrays import Objects
     from crdt.rows import Key
 
-
-_Number = TypeVar("_Number", np.uint32, np.uint64)
 
 _CAPACITY_MIN: Final = 24
 #: A table grows by half. Unused capacity costs nothing, while copying blocks the process.
@@ -109,8 +108,8 @@ class RowTable:
         self.heads[0, :STAMP_WORD] = np.iinfo(np.uint64).max
         self.marks: NDArray[np.uint64] = np.zeros(self.capacity, dtype="<u8")
         self.topics, self.births = np.zeros(self.capacity, "u4"), np.zeros(self.capacity, "u4")
-        self.ids: NDArray[np.object_] | None = None
-        self.values: NDArray[np.object_] | None = None
+        self.ids: Objects | None = None
+        self.values: Objects | None = None
         #: Rows below this have been used; row 0 is reserved.
         self.end = 1
         #: A stack of freed rows. Only the first `_free_count` items are valid.
@@ -222,13 +221,13 @@ class RowTable:
             self.values = _no_objects(self.capacity)
             self.values[row] = value
 
-    def set_ids(self, rows: NDArray[np.int64], keys: NDArray[np.object_]) -> None:
+    def set_ids(self, rows: NDArray[np.int64], keys: Objects) -> None:
         """Store the full keys of rows."""
         if self.ids is None:
             self.ids = _no_objects(self.capacity)
         self.ids[rows] = keys
 
-    def set_values(self, rows: NDArray[np.int64], values: NDArray[np.object_] | None) -> None:
+    def set_values(self, rows: NDArray[np.int64], values: Objects | None) -> None:
         """Store the values of rows. None means that all are empty."""
         if values is None and self.values is None:
             return
@@ -276,11 +275,11 @@ def _pairs(words: NDArray[np.uint64]) -> NDArray[np.complex128]:
     return words.view(np.complex128).reshape(-1)
 
 
-def _no_objects(count: int) -> NDArray[np.object_]:
+def _no_objects(count: int) -> Objects:
     return np.full(count, None, dtype=np.object_)
 
 
-def _longer(column: NDArray[np.object_] | None, capacity: int) -> NDArray[np.object_] | None:
+def _longer(column: Objects | None, capacity: int) -> Objects | None:
     if column is None:
         return None
     longer = _no_objects(capacity)
@@ -288,13 +287,15 @@ def _longer(column: NDArray[np.object_] | None, capacity: int) -> NDArray[np.obj
     return longer
 
 
-def _widened(used: NDArray[_Number], capacity: int) -> NDArray[_Number]:
+def _widened[Number: (np.uint32, np.uint64)](
+    used: NDArray[Number], capacity: int
+) -> NDArray[Number]:
     # The OS supplies zeroed pages lazily. Writing the zeros would cause a pause.
     column = np.zeros(capacity, used.dtype)
     column[: len(used)] = used
     return column
 
 
-def absent(column: NDArray[np.object_]) -> NDArray[np.bool_]:
+def absent(column: Objects) -> NDArray[np.bool_]:
     """Return a mask of the items that are None."""
     return np.fromiter((item is None for item in column.tolist()), np.bool_, len(column))

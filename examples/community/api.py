@@ -65,7 +65,7 @@ class Community:
         """Return those whom a member has blocked; during an outage, as they were last known."""
         try:
             blocked = await asyncio.wait_for(self.presence.blocked(member.id), timeout=1)
-        except (TimeoutError, Unavailable):
+        except TimeoutError, Unavailable:
             return self.store.read().members[member.id].blocked
         if blocked != member.blocked:
             with self.store.transaction() as tables:

@@ -5,6 +5,8 @@ Used by the command line, the demo, benchmarks and tests. Every start, also that
 event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
 """
 
+from __future__ import annotations
+
 import contextlib
 import json
 import os
@@ -14,7 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial, wraps
 from itertools import product
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 import ray
@@ -94,14 +96,11 @@ _RAY_POLL_SECONDS: Final = 0.5
 _KEEP: Final[Any] = msgspec.UNSET
 
 
-_Arguments = ParamSpec("_Arguments")
-
-
-def _of_nodes(method: Callable[_Arguments, None]) -> Callable[_Arguments, None]:
+def _of_nodes[**Arguments](method: Callable[Arguments, None]) -> Callable[Arguments, None]:
     """Let a method name the changelog's step if it is given `workers` or `gateways`."""
 
     @wraps(method)
-    def checked(*arguments: _Arguments.args, **options: _Arguments.kwargs) -> None:
+    def checked(*arguments: Arguments.args, **options: Arguments.kwargs) -> None:
         refuse_removed(options)
         method(*arguments, **options)
 
@@ -1229,13 +1228,13 @@ class Cluster:
     def _has_supervisor(self) -> bool:
         return self._find(SUPERVISOR) is not None
 
-    def _find(self, name: str) -> "ActorHandle[Any] | None":
+    def _find(self, name: str) -> ActorHandle[Any] | None:
         try:
             return actor_factory.find_actor(name, self.config.zone)
         except ValueError:
             return None
 
-    def _require(self, name: str) -> "ActorHandle[Any]":
+    def _require(self, name: str) -> ActorHandle[Any]:
         handle = self._find(name)
         if handle is None and not actor_factory.actor_names(self.config.zone):
             raise Unavailable(

@@ -5,8 +5,6 @@ may run on different versions of Ray, so the old zone questions the new one over
 `Zones` decides, and `drain_zone` polls.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple

@@ -217,7 +217,7 @@ class OneProcessZone:
         result: object = getattr(self.seats[seat], method)(*arguments)
         return await result if isawaitable(result) else result
 
-    def _check_task(self, task: "asyncio.Task[None]") -> None:
+    def _check_task(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._break(error)
 

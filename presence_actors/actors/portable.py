@@ -39,7 +39,7 @@ class Portable(msgspec.Struct, frozen=True):
         except ValueError:
             return None
 
-    def __reduce__(self) -> tuple[Callable[..., "Portable"], tuple[type[Self], bytes]]:
+    def __reduce__(self) -> tuple[Callable[..., Portable], tuple[type[Self], bytes]]:
         return restore, (type(self), msgspec.msgpack.encode(self))
 
 

@@ -212,9 +212,9 @@ def require_ray(version: str | None = None) -> None:
             version = metadata.version("ray")
         except metadata.PackageNotFoundError as error:
             raise UsageError(
-                "Ray is not installed, and a cluster needs it; it exists for Python 3.11 to 3.14, "
-                "and not for Intel Macs",
-                remedy=f"use presence serve, or {remedy}",
+                "Ray is not installed, and a cluster needs it; it has no build for Python 3.15 "
+                "or for Intel Macs",
+                remedy=f"use presence serve, or with Python 3.14 {remedy}",
             ) from error
     if _is_too_old(version):
         raise UsageError(

@@ -100,7 +100,7 @@ class Settings(Portable, frozen=True, kw_only=True):
     environment: str = ""
     order: Order = Order()
     #: The settings of the release before, to which a rolling restart returns if a node fails.
-    fallback: "Settings | None" = None
+    fallback: Settings | None = None
     #: Actors of another generation are restarted (`generation_of`).
     generation: str = ""
 

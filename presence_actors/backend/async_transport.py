@@ -1,12 +1,10 @@
 """Sends one HTTP request in asyncio. `runtime.transports` has the blocking counterpart."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref
 from collections.abc import AsyncIterator, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import aiohttp
 import yarl
@@ -22,8 +20,6 @@ from presence_actors.runtime.transports import (
 )
 
 __all__ = ["AsyncTransport"]
-
-T = TypeVar("T")
 
 
 class _Pool:
@@ -113,7 +109,7 @@ class AsyncTransport:
         """Wait."""
         await asyncio.sleep(seconds)
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Call a function in a thread."""
         return await asyncio.to_thread(function)
 

@@ -2,12 +2,10 @@
 
 # ruff: noqa: SLF001  # the two backends share parts that are not for their users
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import ClassVar, Concatenate, ParamSpec, Self, TypeVar
+from typing import ClassVar, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
 
@@ -32,11 +30,8 @@ from presence_actors.signing.keys import usual_reading
 
 __all__ = ["Backend", "backend_of"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _blocking(
+def _blocking[**P, T](
     call: Callable[Concatenate[AsyncBackend, P], Awaitable[T]],
 ) -> Callable[Concatenate[Backend, P], T]:
     @functools.wraps(call, assigned=("__name__", "__doc__"))

@@ -1,7 +1,5 @@
 """Every call of a backend, as a coroutine over `Gateways`."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import inspect
@@ -11,7 +9,7 @@ import warnings
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import Any, ClassVar, Final, Literal, Self, TypeVar
+from typing import Any, ClassVar, Final, Literal, Self
 from urllib.parse import quote
 
 import msgspec
@@ -62,7 +60,6 @@ from presence_actors.wire.validation import FrameRefused, identifier
 
 __all__ = ["AsyncBackend", "Signer"]
 
-T = TypeVar("T")
 _Moment = int | str | dt.datetime | dt.timedelta
 
 #: The names in one URL. A gateway takes 40 kB, but a proxy often only 8 kB.
@@ -371,7 +368,7 @@ class AsyncBackend(Signer, GroupCalls):
         chosen = f"prefix={_quoted(string_of(prefix, 'prefix'))}"
         return AsyncOccupiedRooms(partial(self._pages, "/v1/rooms", RoomsPage, chosen))
 
-    async def _pages(
+    async def _pages[T](
         self, route: str, kind: type[Page[T]], *query: str, scope: Scope = Scope.LIST
     ) -> AsyncGenerator[Page[T]]:
         """Yield the pages of a list."""
@@ -505,7 +502,7 @@ class AsyncBackend(Signer, GroupCalls):
         if string_of(status, "status") not in ("online", "away", "dnd"):
             raise UsageError(f"status = {status!r:.40}: give away, dnd, or online for none")
         body: dict[str, object] = {"status": status}
-        if is_given(until, "until", without="for a status without an end") and until is not UNSET:
+        if is_given(until, "until", without="for a status without an end"):
             body["until"] = _wall_ms(until)
         for part in _parts(_users(users).values(), QUERY_TOPICS_MAX):
             await self._command("PATCH", "/v1/intents", Scope.INTENT, {**body, "users": part})

@@ -1,7 +1,5 @@
 """Turns a gateway's event stream into the events of a client, and resumes it at any gateway."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncGenerator, Iterator
 from typing import Final, get_args

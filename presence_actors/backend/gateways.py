@@ -6,8 +6,6 @@ gateway's clock, since ours may be wrong. A message has no time, and so is not r
 have been sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random
@@ -16,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -38,7 +36,6 @@ from presence_actors.wire.validation import plain_value
 
 __all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
 
-T = TypeVar("T")
 
 #: After all gateways have failed, the pause before the next round doubles from this.
 _PAUSE_S: Final = 0.1
@@ -145,7 +142,7 @@ class Gateways:
         if url in urls:
             self._first = urls[(urls.index(url) + 1) % len(urls)]
 
-    async def ask(self, call: Call, kind: type[T]) -> T:
+    async def ask[T](self, call: Call, kind: type[T]) -> T:
         """Return the decoded answer of the first gateway that gives one.
 
         The wait for a turn counts against the timeout only while no other call succeeds. So a long
@@ -387,7 +384,7 @@ def _encoded(body: object) -> bytes:
         raise UsageError(f"an argument cannot be written as JSON: {error}") from error
 
 
-def _decoded(body: bytes, kind: type[T], url: str) -> T:
+def _decoded[T](body: bytes, kind: type[T], url: str) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
     except ValueError as error:

@@ -1,7 +1,5 @@
 """The calls that declare and read groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import quote

@@ -1,9 +1,6 @@
 """What the calls of a backend return."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Generator, Mapping
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -25,8 +22,6 @@ __all__ = [
     "Trigger",
     "Triggers",
 ]
-
-T = TypeVar("T")
 
 
 class Absent(list[str]):
@@ -104,7 +99,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
         return {what: name for what, name in (("user", self.user), ("room", self.room)) if name}
 
 
-class Page(msgspec.Struct, Generic[T], frozen=True, kw_only=True):
+class Page[T](msgspec.Struct, frozen=True, kw_only=True):
     """One answer of a route that lists."""
 
     items: list[T]
@@ -130,7 +125,7 @@ class TriggersPage(Page[Trigger], frozen=True, kw_only=True):
     items: list[Trigger] = msgspec.field(name="triggers")
 
 
-class _Listing(Generic[T]):
+class _Listing[T]:
     def __init__(self, pages: Callable[[], AsyncGenerator[Page[T]]]) -> None:
         self._pages = pages
         self.complete = False

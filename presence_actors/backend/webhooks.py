@@ -1,7 +1,5 @@
 """Verifies a webhook request, and decodes its notification."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Iterable, Sequence
 from typing import ClassVar, Final, Literal, Protocol

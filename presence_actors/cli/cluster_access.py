@@ -1,5 +1,7 @@
 """Finds the running cluster that `--zone` and `--address` select."""
 
+from __future__ import annotations
+
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,14 +24,16 @@ def _zone_or_configured(context: typer.Context, zone: str) -> str:
     return configured_zone(context.params.get("config")) if is_default else zone
 
 
-Zone = Annotated[str, typer.Option(help="Zone name of the cluster.", callback=_zone_or_configured)]
+Zone = Annotated[
+    str, typer.Option(description="Zone name of the cluster.", callback=_zone_or_configured)
+]
 Address = Annotated[
     str | None,
-    typer.Option(help="Address of a running Ray, HOST:PORT or auto. Default: a local Ray."),
+    typer.Option(description="Address of a running Ray, HOST:PORT or auto. Default: a local Ray."),
 ]
 
 
-def state_folder_of(zone: str) -> "StateFolder":
+def state_folder_of(zone: str) -> StateFolder:
     """Return the state folder of a zone.
 
     Raises:
@@ -40,13 +44,13 @@ def state_folder_of(zone: str) -> "StateFolder":
     return StateFolder(states_folder() / check_zone(zone))
 
 
-def server_of(zone: str, address: str | None) -> "ServerProcess | None":
+def server_of(zone: str, address: str | None) -> ServerProcess | None:
     """Return the process of the `presence serve` that these options select, which may be dead."""
     state = state_folder_of(zone).read() if address is None else None
     return None if state is None else state.server
 
 
-def attach(zone: str, address: str | None) -> "Cluster":
+def attach(zone: str, address: str | None) -> Cluster:
     """Connect to the running cluster of a zone."""
     from presence_actors.actors.cluster import Cluster
 
@@ -54,7 +58,7 @@ def attach(zone: str, address: str | None) -> "Cluster":
 
 
 @contextlib.contextmanager
-def attached_to(zone: str) -> Iterator["Cluster"]:
+def attached_to(zone: str) -> Iterator[Cluster]:
     """Connect to a zone's cluster temporarily: a process can use only one Ray at a time."""
     from presence_actors.actors.cluster import Cluster
 
@@ -66,7 +70,7 @@ def attached_to(zone: str) -> Iterator["Cluster"]:
         cluster.disconnect()
 
 
-def cluster_secret_keys(folder: "StateFolder | None", secret_file: Path | None) -> list[bytes]:
+def cluster_secret_keys(folder: StateFolder | None, secret_file: Path | None) -> list[bytes]:
     """Return the keys of the cluster secret in a file, or else in a state folder, if it has one."""
     from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, parse_secret
     from presence_actors.cli.options.table import read_secret

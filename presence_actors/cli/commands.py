@@ -118,7 +118,9 @@ def options(
     *,
     version: Annotated[  # handled by its callback
         bool,
-        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
+        typer.Option(
+            "--version", callback=_print_version, is_eager=True, description="Show the version."
+        ),
     ] = False,
 ) -> None:
     """Online presence on Ray: track users, their devices and their rooms.

@@ -1,7 +1,5 @@
 """Prints results, warnings and progress, without interpreting markup or control characters."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal
@@ -29,7 +27,7 @@ _PIPE_COLUMNS: Final = 100_000
 #: Interval between progress lines when standard error is not a terminal.
 _PROGRESS_SECONDS: Final = 10.0
 
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+AsJson = Annotated[bool, typer.Option("--json", description="Print JSON.")]
 
 
 def console(*, stderr: bool = False) -> Console:

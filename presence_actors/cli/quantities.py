@@ -4,8 +4,6 @@ A parser takes an option's name and its text, and raises `ConfigError`. As a dur
 could mean seconds, minutes or milliseconds, so it is refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import re

@@ -3,13 +3,11 @@
 Requests are normalised as a gateway would do it, so an invalid one is rejected locally.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeGuard, TypeVar
+from typing import Any, Final, TypeGuard
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -45,7 +43,6 @@ __all__ = [
     "user_of",
 ]
 
-T = TypeVar("T")
 
 #: A permit, or a plain or async function that returns one.
 PermitSource = str | Callable[[], str | Awaitable[str]]
@@ -99,7 +96,7 @@ def group_of(name: str) -> str:
         raise UsageError(error.message) from error
 
 
-def is_given(value: T | UnsetType | None, what: str, *, without: str) -> TypeGuard[T]:
+def is_given[T](value: T | UnsetType | None, what: str, *, without: str) -> TypeGuard[T]:
     """Return whether an argument was passed. Refuse None, which a failed look-up gives too.
 
     `without` says what the call does if the argument is left out.

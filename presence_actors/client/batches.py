@@ -1,26 +1,21 @@
 """Lets calls that begin in the same turn of the event loop, as with `gather`, share one request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 __all__ = ["Batches"]
 
-Item = TypeVar("Item")
-
 
 @dataclass(eq=False)
-class _Batch(Generic[Item]):
+class _Batch[Item]:
     key: object
     items: list[Item]
     done: asyncio.Event = field(default_factory=asyncio.Event)
     error: BaseException | None = None
 
 
-class Batches(Generic[Item]):
+class Batches[Item]:
     """The first caller of a batch waits one turn for others, and then does the work of all.
 
     All get its error, unless that may be `of_one_item`: then each caller tries again alone.

@@ -15,8 +15,6 @@ while the program does other work. All methods may be called from any thread, al
 stream allows one reader at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib
@@ -25,7 +23,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from msgspec import UNSET, UnsetType
 
@@ -42,9 +40,6 @@ from presence_actors.core.vocabulary import Entry, Member, OwnIntent, ViewFrame
 from presence_actors.errors import UsageError
 
 __all__ = ["EventStream", "Group", "PresenceClient", "Room", "Watch", "connect"]
-
-E = TypeVar("E")
-T = TypeVar("T")
 
 
 def connect(  # noqa: PLR0913  # keyword-only options with defaults
@@ -126,7 +121,7 @@ class _Loop:
         # Cancel calls submitted just before the stop. Otherwise they would block forever.
         self._loop.run_until_complete(_cancel_all())
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result; cancel it if the wait is interrupted.
 
         Raises:
@@ -145,7 +140,7 @@ class _Loop:
             future.cancel()
             raise
 
-    def call(self, read: Callable[[], T]) -> T:
+    def call[T](self, read: Callable[[], T]) -> T:
         """Call `read` in the loop's thread, so that the state cannot change under it."""
 
         async def reading() -> T:
@@ -173,7 +168,7 @@ async def _cancel_all() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class EventStream(Generic[E]):
+class EventStream[E]:
     """A blocking iterator over events. It ends when the client closes."""
 
     def __init__(self, loop: _Loop, stream: asyncio_events.EventStream[E]) -> None:

@@ -3,8 +3,6 @@
 `core.session` makes all protocol decisions; this module only manages futures and streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

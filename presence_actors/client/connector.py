@@ -4,8 +4,6 @@ Performs the effects `OpenConnection`, `Say` and `CloseConnection`, and turns so
 events. A connection reports no events after `close`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

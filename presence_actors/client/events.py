@@ -10,11 +10,9 @@ Each change is one small value. Match on them::
                 ...
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
-from typing import Final, Generic, Self, TypeVar, assert_never
+from typing import Final, Self, assert_never
 
 import msgspec
 from msgspec.structs import asdict, astuple
@@ -71,8 +69,6 @@ __all__ = [
 
 #: The most events buffered for one reader. On overflow all are dropped, and the next read raises.
 EVENTS_MAX: Final = 10_000
-
-E = TypeVar("E")
 
 
 class Join(msgspec.Struct, frozen=True):
@@ -359,7 +355,7 @@ def status_of(frame: StatusFrame, previous: UserStatus | None = None) -> Status:
     )
 
 
-class EventStream(Generic[E]):
+class EventStream[E]:
     """An asynchronous iterator over events, for one reader at a time.
 
     If more than `EVENTS_MAX` events are unread, the reader gets a `UsageError` instead of them.

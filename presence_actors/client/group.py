@@ -1,11 +1,9 @@
 """The application's handles for groups, and the one subscription that those of a group share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Protocol
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from presence_actors.client.arguments import checked
 from presence_actors.client.batches import Batches
@@ -40,7 +38,7 @@ class Group:
         part = self._machine.group(self.name)
         if part is None:
             return GroupCounts(group=self.name)
-        return GroupCounts(**asdict(part) | {"certain": part.certain and self in self._uses})
+        return replace(GroupCounts(**asdict(part)), certain=part.certain and self in self._uses)
 
     @property
     def members(self) -> list[Member]:

@@ -1,10 +1,8 @@
 """The application's handles for a room and for a set of watched users."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable, Mapping
-from typing import Protocol, Self, TypeVar, overload
+from typing import Protocol, Self, overload
 
 from presence_actors.client.arguments import PermitSource
 from presence_actors.client.events import Count, EventStream, RoomEvent, Status, status_of
@@ -26,11 +24,8 @@ from presence_actors.errors import UsageError
 
 __all__ = ["Room", "Watch"]
 
-Value = TypeVar("Value")
-Other = TypeVar("Other")
 
-
-class ByName(dict[str, Value]):
+class ByName[Value](dict[str, Value]):
     """A dict by user name that accepts any canonically equivalent Unicode spelling in lookups."""
 
     def __missing__(self, name: str) -> Value:
@@ -47,7 +42,7 @@ class ByName(dict[str, Value]):
     @overload
     def get(self, name: str, default: Value, /) -> Value: ...
     @overload
-    def get(self, name: str, default: Other, /) -> Value | Other: ...
+    def get[Other](self, name: str, default: Other, /) -> Value | Other: ...
     def get(self, name: str, default: object = None, /) -> object:
         """Return the value for a user, or `default`."""
         return super().get(unicodedata.normalize("NFC", name), default)

@@ -4,8 +4,6 @@ A topic has up to two: one for its members, and one for its count. Ending one mu
 other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from presence_actors.client.events import Count, Join, Leave, RoomEvent, Snapshot

@@ -1,7 +1,5 @@
 """Gets the token for each connection from the application's function, which may be slow."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -4,10 +4,7 @@ Each gateway keeps the refusals that it has sent, and each worker the webhooks t
 (`core.shared.recent`). They are in memory only, and no other zone has them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -84,9 +81,6 @@ class Latest(msgspec.Struct, frozen=True, kw_only=True):
     since: WallMs | None = None
 
 
-_Item = TypeVar("_Item", Refusal, Webhook)
-
-
-def newest(items: Iterable[_Item], limit: int) -> list[_Item]:
+def newest[Item: (Refusal, Webhook)](items: Iterable[Item], limit: int) -> list[Item]:
     """Return the latest of some refusals or webhooks, newest first."""
     return sorted(items, key=lambda item: item.at)[::-1][:limit]

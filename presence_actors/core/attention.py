@@ -1,7 +1,5 @@
 """What app servers are told of whether a user is using a device, whatever status she shows."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -3,8 +3,6 @@
 Every command can be repeated. `core.gateway.http.commands` keeps a repeat from undoing later acts.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.entries import Activities, Device, Meta

@@ -24,8 +24,6 @@ The import contracts in `pyproject.toml` forbid I/O, clocks and logging, and `te
 checks rule 5. `tests/unit/core` and `tests/simulation` test the behaviour.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

@@ -18,8 +18,6 @@ trips (`core.shared.clocks`), so a detour makes nothing look younger than it is.
 each other as the way changes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -4,8 +4,6 @@ A client must not load this module, which needs `crdt`. Its effects are defined 
 `core.session.interface`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.attention import Attention

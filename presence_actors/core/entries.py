@@ -3,8 +3,6 @@
 `core.vocabulary` has the entry as clients see it, and `core.values` as replicas store it.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Iterable

@@ -18,8 +18,6 @@ An *amendment* changes only the texts or only the status, and copies the rest fr
 may be outdated. Its epoch is just above that intent's, so it loses to whatever that one loses to.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ A client must not load this module, which needs `crdt`. Its events are defined i
 `core.session.interface`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from crdt import Row

@@ -4,8 +4,6 @@ The status and its rule come from `fold_user`, through `Standing`. This module d
 it adds what only the holders of the sessions have, and merges the rings into one history.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator, Mapping
 from itertools import chain, zip_longest

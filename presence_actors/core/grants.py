@@ -5,8 +5,6 @@ presence. An app server's token has at least one scope. Each allows one kind of 
 users.
 """
 
-from __future__ import annotations
-
 import enum
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

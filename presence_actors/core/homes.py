@@ -3,8 +3,6 @@
 A *home* is a number here. A gateway derives it from the namespace and the name that a client gives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple, NewType
 

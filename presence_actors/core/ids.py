@@ -6,8 +6,6 @@ compare greater. It ends with 64 bits that are mostly random, so it is unique ev
 wrong. A worker's node id is the origin of its stamps; a gateway's is the holder of its rows.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final, NewType
 

@@ -5,8 +5,6 @@ A `WallMs` is the time of day, for stamps and display. Both arrive with each eve
 Nothing in the core reads a clock.
 """
 
-from __future__ import annotations
-
 from typing import Final, NewType
 
 import msgspec

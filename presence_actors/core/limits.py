@@ -1,7 +1,5 @@
 """The limits of the core. In each comment, "Beyond" gives what happens if the limit is exceeded."""
 
-from __future__ import annotations
-
 from typing import Final
 
 __all__ = [

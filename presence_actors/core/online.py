@@ -9,13 +9,11 @@ The questions are inquiries, which change no machine. If a worker does not answe
 shard's next replica, and finally reports the shard as missing.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Collection, Iterable
 from itertools import chain, islice
-from typing import Annotated, Generic, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -167,19 +165,18 @@ class TriggersPage(_Completeness, frozen=True, kw_only=True):
     next: str | None
 
 
-_Question = TypeVar("_Question", SliceQuestion, RoomQuestion, TriggerQuestion)
-_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
-
-
-class ShardWalk(ABC, Generic[_Question, _Slice]):
+class ShardWalk[
+    Q: (SliceQuestion, RoomQuestion, TriggerQuestion),
+    S: (Slice, RoomSlice, TriggerSlice),
+](ABC):
     """Chooses the replica to ask for each slice, and notes why the result may be incomplete.
 
     Until `question` returns None, send it and pass the answer to `take`.
     """
 
-    def __init__(self, sources: Sources, first: _Question) -> None:
+    def __init__(self, sources: Sources, first: Q) -> None:
         self._sources = sources
-        self._question: _Question = first
+        self._question: Q = first
         self._start: object = first.start
         self._silences = dict.fromkeys(sources.silences)
         self._awaits_clients = sources.awaits_clients
@@ -191,7 +188,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
         #: How many slices were full, and so had a next one. It tells the cost of the walk.
         self.full_slices = 0
 
-    def question(self) -> tuple[NodeName, _Question] | None:
+    def question(self) -> tuple[NodeName, Q] | None:
         """Return the next question and the worker for it, or None if none is needed."""
         while not (self._is_full or self._is_at_end):
             for worker in self._sources.workers[self._question.shard]:
@@ -201,7 +198,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
             self._next_shard()
         return None
 
-    def take(self, worker: NodeName, answer: _Slice | None) -> None:
+    def take(self, worker: NodeName, answer: S | None) -> None:
         """Take the answer to the last question, or None if there was none."""
         if answer is None or not answer.is_synced:
             (self._mute if answer is None else self._unsynced).append(worker)
@@ -216,7 +213,7 @@ class ShardWalk(ABC, Generic[_Question, _Slice]):
             self._question = replace(self._question, after=None, start=answer.next)
 
     @abstractmethod
-    def _gather(self, answer: _Slice) -> None:
+    def _gather(self, answer: S) -> None:
         """Keep what a slice adds to the result."""
 
     @property

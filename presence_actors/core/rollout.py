@@ -13,8 +13,6 @@ Rules:
 * An actor that serves nobody, because it is broken or never became healthy, is replaced at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

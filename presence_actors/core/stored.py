@@ -1,7 +1,5 @@
 """The data that a worker exchanges with its disk. `storage` defines how a file encodes it."""
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

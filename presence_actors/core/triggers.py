@@ -3,8 +3,6 @@
 `core.replica.webhooks.triggers` says when a trigger fires.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

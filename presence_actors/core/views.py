@@ -1,7 +1,5 @@
 """Read-only views of the machines, for operators and metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

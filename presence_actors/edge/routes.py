@@ -6,8 +6,6 @@ which provokes each of the route's answers. A new kind of query or command also 
 the machine, `core/gateway/http`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Starts and stops the server of a gateway, which serves all of `routes.py` on one port."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import resource
@@ -339,7 +337,7 @@ class EdgeServer:
     def _is_app_server(self, request: web.Request) -> bool:
         try:
             return bool(self._endpoints.api.identify(request, None).identity.scopes)
-        except (TokenRefused, FrameRefused):
+        except TokenRefused, FrameRefused:
             return False
 
 

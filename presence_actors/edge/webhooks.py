@@ -5,8 +5,6 @@ way, pauses and retries are all decided in `core/replica/`. `signing/webhooks.py
 signature.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime as dt

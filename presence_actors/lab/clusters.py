@@ -4,8 +4,6 @@ A process can be connected to only one Ray at a time. It can therefore control o
 and needs a child process for each further one. All stop on exit, and when this process dies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 import threading

@@ -6,8 +6,6 @@ between the groups, `a -> b c` only those that leave the first, and one group st
 rest. Experiments and the scenario `promise` play such lines; docs/experiments.md has the verbs.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Sequence

@@ -5,16 +5,12 @@ import signal
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import contextmanager
-from typing import TypeVar
-
-_Work = TypeVar("_Work")
-_Result = TypeVar("_Result")
 
 
 @contextmanager
-def in_processes(
-    run: Callable[[_Work], _Result], work: Sequence[_Work], jobs: int, prepare: Callable[[], None]
-) -> Iterator[list[Future[_Result]]]:
+def in_processes[Work, Result](
+    run: Callable[[Work], Result], work: Sequence[Work], jobs: int, prepare: Callable[[], None]
+) -> Iterator[list[Future[Result]]]:
     """Yield a future for each piece of work, in order. Each process calls `prepare` first."""
     # `multiprocessing.Pool` would wait forever for the result of a process that died.
     pool = ProcessPoolExecutor(

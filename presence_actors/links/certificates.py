@@ -170,7 +170,7 @@ def _read(folder: Path) -> list[bytes]:
     return contents
 
 
-def _context(folder: Path, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
+def _context(folder: Path, protocol: ssl._SSLMethod) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # The link's handshake compares the certificate with the zone that the peer claims.

@@ -36,19 +36,19 @@ _LINGER_SECONDS = 1.0
 class ConnectionOwner(Protocol):
     """Receives a connection's events. `LinkHub` implements it."""
 
-    def connected(self, connection: "LinkConnection") -> None:
+    def connected(self, connection: LinkConnection) -> None:
         """Handle a new socket, before the handshake."""
 
-    def link_opened(self, connection: "LinkConnection", peer: LinkPeer) -> None:
+    def link_opened(self, connection: LinkConnection, peer: LinkPeer) -> None:
         """Handle a completed handshake. This may close the connection immediately."""
 
-    def frame_arrived(self, connection: "LinkConnection", payload: bytes, kind: int) -> None:
+    def frame_arrived(self, connection: LinkConnection, payload: bytes, kind: int) -> None:
         """Handle a frame received on an open link."""
 
-    def link_closed(self, connection: "LinkConnection", closed: LinkClosed) -> None:
+    def link_closed(self, connection: LinkConnection, closed: LinkClosed) -> None:
         """Handle the end of a link, including a failed handshake."""
 
-    def disconnected(self, connection: "LinkConnection") -> None:
+    def disconnected(self, connection: LinkConnection) -> None:
         """Handle a closed socket."""
 
 

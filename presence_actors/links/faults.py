@@ -11,7 +11,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, Literal, TypeVar, get_args
+from typing import Literal, get_args
 
 import msgspec
 
@@ -109,9 +109,6 @@ def _keys(peer: str, direction: Direction) -> list[tuple[str, OneWay]]:
         raise UsageError(f"there is no direction {direction!r}", remedy="use in, out or both")
     both: list[OneWay] = ["in", "out"]
     return [(peer, one_way) for one_way in both if direction in ("both", one_way)]
-
-
-_T = TypeVar("_T")
 
 
 class FaultGate:
@@ -231,17 +228,17 @@ class FaultGate:
         return self._faults.blocks_connecting(self._peer)
 
 
-class _DelayLine(Generic[_T]):
+class _DelayLine[T]:
     """Delivers items in order after their delay, or drops them if partitioned by then."""
 
-    def __init__(self, deliver: Callable[[_T], None], is_cut: Callable[[], bool]) -> None:
+    def __init__(self, deliver: Callable[[T], None], is_cut: Callable[[], bool]) -> None:
         self._deliver = deliver
         self._is_cut = is_cut
-        self._waiting: deque[tuple[float, _T, int]] = deque()
+        self._waiting: deque[tuple[float, T, int]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self.waiting_bytes = 0
 
-    def put(self, item: _T, size: int, delay_ms: int) -> None:
+    def put(self, item: T, size: int, delay_ms: int) -> None:
         if not self._waiting and not delay_ms:
             self._deliver(item)
             return

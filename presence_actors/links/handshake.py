@@ -22,7 +22,7 @@ import hashlib
 import hmac
 from collections.abc import Iterable
 from enum import Enum
-from typing import Annotated, Final, Literal, NamedTuple, TypeVar, cast
+from typing import Annotated, Final, Literal, NamedTuple, cast
 
 import msgspec
 
@@ -56,8 +56,6 @@ _NODE_PATTERN: Final = r"^[^/\s]{1,64}/[^/\s]{1,64}/[^/\s]{1,64}$"
 #: A peer's refusal reason is truncated to this length.
 _REFUSAL_CHARACTERS_MAX: Final = 300
 
-_T = TypeVar("_T")
-
 
 class Side(Enum):
     """One end of a connection."""
@@ -66,7 +64,7 @@ class Side(Enum):
     LISTENER = b"listener"
 
     @property
-    def other(self) -> "Side":
+    def other(self) -> Side:
         """The opposite end."""
         return Side.LISTENER if self is Side.DIALER else Side.DIALER
 
@@ -417,7 +415,7 @@ def read_refusal(payload: bytes) -> Refusal:
     )
 
 
-def _decoded(payload: bytes, kind: type[_T], what: str) -> _T:
+def _decoded[T](payload: bytes, kind: type[T], what: str) -> T:
     try:
         return msgspec.msgpack.decode(payload, type=kind)
     # msgspec also lets errors from the text codec (ValueError) and the recursion limit escape.

@@ -331,7 +331,7 @@ class LinkHub:
         self._started = False
         self._closed = False
 
-    def carry(self, gateway: "LinkHub") -> None:
+    def carry(self, gateway: LinkHub) -> None:
         """Share this worker's links with the gateway in its process. Call this before `start`."""
         self._partner, self._identity.partner = gateway, gateway.node
 
@@ -347,7 +347,7 @@ class LinkHub:
             self._server = await asyncio.get_running_loop().create_server(
                 lambda: self._make_connection(None, Side.LISTENER), self._host, self._port
             )
-            self._port = self._server.sockets[0].getsockname()[1]
+            self._port = int(self._server.sockets[0].getsockname()[1])
         except OSError as error:
             raise ConfigError(
                 "links.port",

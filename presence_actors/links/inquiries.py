@@ -137,7 +137,7 @@ class Inquiries:
         """Answer, relay or deliver a frame. Drop it if it is malformed or not allowed."""
         try:
             inquiry = _DECODER.decode(payload[len(_MARK) :])
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             return
         is_local = {zone_of(sender), zone_of(inquiry.target)} == {zone_of(self._name)}
         is_direct = (inquiry.source, inquiry.target) == (sender, self._name)

@@ -29,7 +29,7 @@ def gateway_url(url: str) -> str:
     """
     try:
         parsed = yarl.URL(url)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         parsed = yarl.URL()
     scheme = _SCHEMES.get(parsed.scheme)
     if scheme is None or not parsed.host:

@@ -7,8 +7,6 @@ A server cannot afford even a rare scan of everything, so it scans each object o
 young. What lives as long as a connection must therefore end without a cycle.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

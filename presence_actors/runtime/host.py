@@ -3,7 +3,7 @@
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 
@@ -18,15 +18,11 @@ _log = logging.getLogger(__name__)
 _RECORDED_EVENTS: Final = 20
 _EVENT_CHARACTERS_MAX: Final = 1_500
 
-Event = TypeVar("Event")
-Effect = TypeVar("Effect")
-Event_contra = TypeVar("Event_contra", contravariant=True)
 
-
-class Machine(Protocol[Event_contra, Effect]):
+class Machine[Event, Effect](Protocol):
     """The interface that a host requires of a machine."""
 
-    def handle(self, event: Event_contra, now: Now) -> list[Effect]:
+    def handle(self, event: Event, now: Now) -> list[Effect]:
         """Handle one event and return its effects."""
         ...
 
@@ -35,14 +31,14 @@ class Machine(Protocol[Event_contra, Effect]):
         ...
 
 
-class Recorded(msgspec.Struct, Generic[Event], frozen=True):
+class Recorded[Event](msgspec.Struct, frozen=True):
     """One entry of the flight recorder."""
 
     now: Now
     event: Event
 
 
-class MachineHost(Generic[Event, Effect]):
+class MachineHost[Event, Effect]:
     """Runs a machine: one event at a time, each to completion, with effects in order.
 
     Args:

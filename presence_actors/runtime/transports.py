@@ -5,8 +5,6 @@ callers. Those of the blocking one never suspend: `finish` and `iterate` run the
 This module does without aiohttp, so that `presence status` starts quickly.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools
@@ -16,10 +14,9 @@ import selectors
 import ssl
 import threading
 import time
-import traceback
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
-from typing import Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 import yarl
 
@@ -36,7 +33,6 @@ __all__ = [
     "iterate",
 ]
 
-T = TypeVar("T")
 
 CONNECT_S: Final = 3.0
 #: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
@@ -106,7 +102,7 @@ class Transport(Protocol):
         """Wait."""
         ...
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Call a function that blocks."""
         ...
 
@@ -185,7 +181,7 @@ class BlockingTransport:
         """Block."""
         time.sleep(seconds)  # noqa: ASYNC251  # there is no loop
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Call a function."""
         return function()
 
@@ -217,8 +213,6 @@ def _connect(connection: http.client.HTTPConnection) -> None:
     try:
         connection.connect()
     except OSError as error:
-        # Early releases of Python 3.11 leave a proxy's refusal open, in a frame of this error.
-        traceback.clear_frames(error.__traceback__)
         raise NotConnected(error.strerror or str(error)) from error
 
 
@@ -271,7 +265,7 @@ def _close(idle: _Idle) -> None:
             idle.pop()[0].close()
 
 
-def finish(work: Awaitable[T]) -> T:
+def finish[T](work: Awaitable[T]) -> T:
     """Return the result of a coroutine that waits only for a `BlockingTransport`."""
     try:
         next(work.__await__())
@@ -280,7 +274,7 @@ def finish(work: Awaitable[T]) -> T:
     raise InvariantBroken("a blocking call has tried to suspend")
 
 
-def iterate(items: AsyncGenerator[T]) -> Generator[T]:
+def iterate[T](items: AsyncGenerator[T]) -> Generator[T]:
     """Yield the items of such a generator."""
     try:
         while True:

@@ -1,7 +1,5 @@
 """The claims that an issuer writes into tokens and permits, and the rules that they must meet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

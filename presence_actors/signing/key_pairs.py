@@ -1,7 +1,5 @@
 """Parses the private keys that sign tokens, and gives each kind one algorithm."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Final

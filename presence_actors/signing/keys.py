@@ -1,7 +1,5 @@
 """Checks secrets, and chooses the key that signs tokens."""
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

@@ -4,8 +4,6 @@ In a token's claims and in a revocation, a `*` at the end stands for anything. U
 so only a `Prefix` may ever be written that way. `js/server/names.js` has the same rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Any long text is a valid secret, and the service may have the very same. So a sl
 or causes a warning, but is no reason to refuse a key. `js/server/keys.js` has the same list.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Mints tokens and permits. The key is a secret, or a private key in PEM."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import defaultdict

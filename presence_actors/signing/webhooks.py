@@ -6,8 +6,6 @@ last has one signature per key, separated by spaces: `v1,` and the base64 of the
 ``ID.TIMESTAMP.BODY``.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import contextlib

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,8 +27,6 @@ _log = logging.getLogger(__name__)
 
 #: After this many slow periods without progress, the worker starts without its file.
 _PERIODS_TO_GIVE_UP: Final = 6
-
-Result = TypeVar("Result")
 
 
 class DiskInfo(msgspec.Struct, frozen=True):
@@ -151,7 +149,7 @@ class DiskDriver:
         if self._deletions:
             self._run(self._deletions.popleft(), lambda _: self._delete_in_turns())
 
-    def _run(self, job: Callable[[], Result], then: Callable[[Result], None]) -> None:
+    def _run[Result](self, job: Callable[[], Result], then: Callable[[Result], None]) -> None:
         def finish(done: Future[Result]) -> None:
             self._jobs -= 1
             self._note_progress()

@@ -57,5 +57,5 @@ def _is_unread(path: Path) -> bool:
             return not tables.is_empty(database)
     except FileLocked:
         return False  # Its zone is running.
-    except (DiskError, FileTooNew):
+    except DiskError, FileTooNew:
         return True

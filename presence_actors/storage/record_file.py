@@ -165,7 +165,7 @@ class RecordFile:
             try:
                 if [part.stat().st_ino for part in parts_of(self.path)] != self._inodes:
                     return False
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return False
             if os.pread(self._descriptor, len(_MAGIC), 0) != _MAGIC:
                 raise FileDamaged("it was overwritten")

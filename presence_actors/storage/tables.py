@@ -8,7 +8,7 @@ from hashlib import blake2b
 from itertools import compress, repeat
 from operator import itemgetter
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 from zlib import crc32
 
 import msgspec
@@ -205,7 +205,6 @@ _PUT_RULE: Final = f"""
     INSERT INTO rules VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (shards, shard, namespace, user, kind)
     DO UPDATE SET {_NEWER.format("record")}
 """
-#: Python 3.12.0 to 3.12.3 warn about numbered placeholders.
 _PUT_SHARD: Final = """
     INSERT INTO shards VALUES (?, ?, coalesce(?, '{}'), coalesce(?, '{}'))
     ON CONFLICT (shards, shard) DO UPDATE SET
@@ -215,7 +214,6 @@ _TIMES: Final = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0,
 _JSON: Final = msgspec.json.Encoder()
 #: What decoding a damaged row raises. Any column can have any type.
 _INVALID: Final = (ValueError, TypeError, KeyError, AttributeError, msgspec.DecodeError)
-_Part = TypeVar("_Part")
 
 
 def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges]) -> None:
@@ -318,7 +316,9 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> tuple[StoredShard
     def rows(columns: str, table: str) -> list[Any]:
         return database.execute(f"SELECT {columns} FROM {table} WHERE {_OF_SHARD}", key).fetchall()
 
-    def valid(decode: Callable[[list[Any]], _Part], found: list[Any], kind: str) -> Iterator[_Part]:
+    def valid[Part](
+        decode: Callable[[list[Any]], Part], found: list[Any], kind: str
+    ) -> Iterator[Part]:
         """Decode many rows at once, which is fast. Halve them to find the bad ones."""
         try:
             yield from [decode(found)] if found else ()
@@ -386,7 +386,7 @@ def _decode_rules(found: list[Any], origins: dict[int, Origin]) -> Rows:
 
 def _decode_users(found: list[Any], origins: dict[int, Origin], kinds: Iterable[str]) -> Rows:
     namespaces, users, *columns = ([*map(itemgetter(n), found)] for n in range(len(found[0])))
-    topics = [*map(user_topic, namespaces, users)]
+    topics = [*map(user_topic, namespaces, users, strict=False)]
     seeds = [*map(seed_of, topics)]
     batches: list[Rows] = []
     for kind, blobs in zip(kinds, columns, strict=True):
@@ -446,7 +446,7 @@ def decode_records(
         ValueError: A checksum is wrong.
         KeyError: An origin is unknown.
     """
-    if set(map(crc32, blobs, seeds)) != {_RESIDUE}:
+    if set(map(crc32, blobs, seeds, strict=False)) != {_RESIDUE}:
         raise ValueError("wrong checksum")
     heads = np.array(blobs, dtype=f"S{_HEAD.size}").view(_HEADS)
     epochs = heads["epoch"].astype(np.uint64)

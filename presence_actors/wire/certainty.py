@@ -4,8 +4,6 @@ On a socket our clients derive that flag, because a `doubt` frame changes it for
 A program that reads plain JSON has no such client, and must not have to know the rule.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import asdict
 
 from presence_actors.core.vocabulary import StatusFrame

@@ -4,8 +4,6 @@
 event, after all the events that it covers.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

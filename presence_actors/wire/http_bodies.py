@@ -4,12 +4,10 @@ Unlike a frame, a body with an unknown field is refused. A typo in a handwritten
 reported immediately, and no request is applied in part.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import json
-from typing import Final, Literal, TypeVar, cast
+from typing import Final, Literal, cast
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -92,7 +90,6 @@ __all__ = [
     "without_mark",
 ]
 
-Body = TypeVar("Body", bound=msgspec.Struct)
 LastSeenFor = Literal["everybody", "nobody"]
 
 STATUSES_OF_MANY: Final = ("online", "away", "dnd")
@@ -222,7 +219,9 @@ def without_mark(body: bytes) -> bytes:
     return body.removeprefix(codecs.BOM_UTF8)
 
 
-def decode_body(data: bytes, kind: type[Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX) -> Body:
+def decode_body[Body: msgspec.Struct](
+    data: bytes, kind: type[Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX
+) -> Body:
     """Decode a body of the given type.
 
     Raises:

@@ -10,8 +10,6 @@ Unknown fields are ignored in both directions, so that either side may be older.
 describes every frame.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, cast
 
@@ -108,7 +106,7 @@ def _id_in(data: bytes) -> int | str | None:
         parsed = json.loads(data.decode())
         request = request_id(parsed) if isinstance(parsed, dict) else None
         _ENCODER.encode(request)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return request
 
@@ -182,7 +180,7 @@ def decode_server(frame: str | bytes) -> ServerMessage | None:
         RemoteProtocolError: The frame is not valid in this protocol.
     """
     try:
-        return cast("ServerMessage", _SERVER.decode(frame))
+        return _SERVER.decode(frame)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         check_newer_type(frame, error, _TYPE.decode, SUBPROTOCOL)
         return None

@@ -1,7 +1,5 @@
 """Converts a broadcast to the frame that the listeners of the native protocol get."""
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.ids import UserId
@@ -21,7 +19,7 @@ def message_frame(said: Said) -> MessageFrame | None:
         # Another zone can relay any bytes. Stock clients may send integers that browsers round.
         payload: object = msgspec.json.decode(said.payload)
         check_values({"type": "say", "payload": payload}, exact=False)
-    except (msgspec.DecodeError, UnicodeError, RecursionError, FrameRefused):
+    except msgspec.DecodeError, UnicodeError, RecursionError, FrameRefused:
         return None
     user = UserId(said.sender) if said.is_named and said.sender else None
     return MessageFrame(

@@ -4,8 +4,6 @@ Each binary frame is one map with the same field names, validated by the same `m
 are a quarter smaller than in JSON and take no longer to encode or decode.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 import msgpack
@@ -154,7 +152,7 @@ def decode_server(frame: bytes) -> ServerMessage | None:
         RemoteProtocolError: The frame is not valid in this protocol.
     """
     try:
-        return cast("ServerMessage", _SERVER.decode(frame))
+        return _SERVER.decode(frame)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         check_newer_type(frame, error, _TYPE.decode, SUBPROTOCOL)
         return None

@@ -13,11 +13,9 @@ A frame has the version of its link. Every release speaks at least the newest ve
 release before it, because the two run side by side during a rolling restart.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable
-from typing import Annotated, Final, Protocol, TypeVar, cast, get_args
+from typing import Annotated, Final, Protocol, cast, get_args
 
 import msgspec
 
@@ -192,8 +190,6 @@ _BODY: Final = cast(
 #: The subject of this inquiry on a link.
 SUBJECT: Final = "explain"
 
-_Answer = TypeVar("_Answer")
-
 
 class Reporter(Protocol):
     """A gateway's or a worker's machine."""
@@ -223,10 +219,10 @@ def decode_report(answer: bytes | None) -> SeatReport | None:
     return _decoded(answer, SeatReport)
 
 
-def _decoded(answer: bytes | None, kind: type[_Answer]) -> _Answer | None:
+def _decoded[Answer](answer: bytes | None, kind: type[Answer]) -> Answer | None:
     try:
         return None if answer is None else msgspec.msgpack.decode(answer, type=kind)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return None
 
 
@@ -258,8 +254,6 @@ SLICE_SUBJECT: Final = "online"
 ROOMS_SUBJECT: Final = "rooms"
 TRIGGERS_SUBJECT: Final = "triggers"
 
-_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
-
 
 def encode_slice_question(question: SliceQuestion | RoomQuestion | TriggerQuestion) -> bytes:
     """Encode the question."""
@@ -285,6 +279,8 @@ def answer_trigger_question(
     return msgspec.msgpack.encode(triggers(msgspec.msgpack.decode(question, type=TriggerQuestion)))
 
 
-def decode_slice(answer: bytes | None, kind: type[_Slice]) -> _Slice | None:
+def decode_slice[S: (Slice, RoomSlice, TriggerSlice)](
+    answer: bytes | None, kind: type[S]
+) -> S | None:
     """Decode a worker's answer. Return None if it is missing or unreadable."""
     return _decoded(answer, kind)

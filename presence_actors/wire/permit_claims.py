@@ -1,7 +1,5 @@
 """Reads claims of a token or permit without verifying it. The results must never grant anything."""
 
-from __future__ import annotations
-
 import base64
 from typing import Final
 
@@ -29,7 +27,7 @@ def _claims_of(token: str) -> _Claims:
     try:
         _, payload, _ = token.split(".")
         return msgspec.json.decode(base64.urlsafe_b64decode(payload + "=="), type=_Claims)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return _Claims()
 
 

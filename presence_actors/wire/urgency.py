@@ -35,6 +35,6 @@ def is_unanswered_message(frame: str | bytes) -> bool:
             msgspec.json.decode(frame, type=_Unanswered)
         else:
             msgspec.msgpack.decode(frame, type=_Unanswered)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return True

@@ -6,8 +6,6 @@ characters are refused because ids appear in logs, tables and terminals.
 Numbers must be readable by other clients: JSON has no limits, but parsers do.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import unicodedata
@@ -114,7 +112,7 @@ def json_error_reason(data: str | bytes, error: Exception) -> str:
         json.dumps(parsed, ensure_ascii=False).encode()
     except UnicodeEncodeError:
         return LONE_SURROGATE
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return f"{constants[0]} is not a JSON value" if constants else str(error)
 

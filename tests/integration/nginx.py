@@ -1,7 +1,5 @@
 """Runs nginx with the configuration from `docs/production.md`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -2,16 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _POLL_SECONDS = 0.05
 #: The factor by which timeouts are extended for slow or busy machines.
 SLOWNESS_MAX = 4
 
 
-def until(poll: Callable[[], T | None], *, within_s: float, what: str) -> T:
+def until[T](poll: Callable[[], T | None], *, within_s: float, what: str) -> T:
     """Return the first result of `poll` other than None or False. Fail well after `within_s`."""
     deadline = time.monotonic() + within_s * SLOWNESS_MAX
     while True:

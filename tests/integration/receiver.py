@@ -1,7 +1,5 @@
 """An app server on loopback that verifies webhooks with the Standard Webhooks library."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator

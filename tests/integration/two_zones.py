@@ -1,7 +1,5 @@
 """Two Ray clusters on this machine that are connected only by peer links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -6,8 +6,6 @@ although time is unbounded. After each history the world *settles*: it runs full
 without faults for longer than any state is retained. It must then match the ground truth.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field

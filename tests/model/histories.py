@@ -6,8 +6,6 @@ only delta goes from worker 0 to 1. ``!0`` cuts gateway 0 off from all replicas.
 `tests.model.explore.take`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from tests.model.explore import Scope

@@ -1,7 +1,5 @@
 """The data types of the shard model: switchable rules, durations, nodes and messages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Canonicalises model states: worlds that differ only in absolute time have the same future."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final
 

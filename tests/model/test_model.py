@@ -1,7 +1,5 @@
 """Model-checks renewal by origin: with all rules no history fails, and each rule is needed."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 import pytest

@@ -7,8 +7,6 @@ messages are separate events (`World.wire`).
 Each rule can be switched off (`Rules`). A world without faults must converge (`World.violations`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

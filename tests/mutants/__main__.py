@@ -5,8 +5,6 @@ mutant is not caught, or cannot be inserted because the source has changed. Argu
 mutants whose names contain one of them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Bugs that the tests must catch, each defined as a text replacement in one file."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 __all__ = ["MUTANTS", "Mutant"]

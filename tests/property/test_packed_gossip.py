@@ -1,7 +1,5 @@
 """Gossip merges the same way packed or as plain rows, and malformed input does no harm."""
 
-from __future__ import annotations
-
 import zlib
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The Phoenix protocol invariants hold for any changes in a room."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

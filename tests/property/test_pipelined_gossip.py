@@ -4,8 +4,6 @@ After every step, a vector covers no write that its map lacks. Once the network 
 replicas converge. Lists and parts are short, so that a few rows take every path.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """One `GossipPromise` is equivalent to two empty deltas, one for each map."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The guarantees of `SlowReaderPolicy` hold for any sequence of client behaviour."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

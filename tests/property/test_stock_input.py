@@ -1,7 +1,5 @@
 """Any input of a stock client is accepted or rejected, and no invalid JSON is broadcast."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

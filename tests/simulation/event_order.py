@@ -1,7 +1,5 @@
 """Checks that each event a watcher receives is consistent with the events before it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

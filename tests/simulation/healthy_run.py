@@ -1,7 +1,5 @@
 """Provides a healthy run for tests that break one thing in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import msgspec

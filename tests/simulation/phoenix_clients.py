@@ -1,7 +1,5 @@
 """Simulates stock Phoenix clients: their dialogs and the presence state that they build."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from itertools import count

@@ -18,8 +18,6 @@ Two cases are allowed, and only in a round with a partition:
 - A status sent to a watcher that changed sides, because statuses have no cursor.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

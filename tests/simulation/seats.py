@@ -1,7 +1,5 @@
 """An app that gives seats at tables, sets a trigger for each, and frees them on its webhooks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import count

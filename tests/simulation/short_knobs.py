@@ -1,7 +1,5 @@
 """Settings for the simulated worlds of these tests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

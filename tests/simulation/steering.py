@@ -1,7 +1,5 @@
 """Helpers for scripted scenarios: a small world, its clients, and the events they received."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A trigger for an arrival fires once its user is back, and never for an invisible one."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The backend learns who is at a device whatever her status, and the manual's pushes are right."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the I16 statistics: answers and latencies in calm periods and during partitions."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.vocabulary import Intent, Set

@@ -1,7 +1,5 @@
 """Two worlds differ only in what ann does after she has blocked eve. Eve must not see that."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Each situation runs in two worlds with the same seed. In one, ann is hidden from
 all of ann's devices send `Bye` at that moment.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

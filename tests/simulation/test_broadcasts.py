@@ -3,8 +3,6 @@
 Timelines read from left to right.
 """
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

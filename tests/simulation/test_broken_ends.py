@@ -1,7 +1,5 @@
 """Tests that the final checkers detect errors that remain after the core has healed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ In each test one machine misbehaves while the run continues with all checkers ac
 `test_checkers.py` covers the replica checks and the cost checks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

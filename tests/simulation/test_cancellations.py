@@ -1,7 +1,5 @@
 """The cancellation of a trigger says whether it has ended one, also when it is repeated."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

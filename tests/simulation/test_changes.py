@@ -1,7 +1,5 @@
 """Scaling and rolling restarts: watchers notice nothing, and no record is lost or left behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import Choose, Forget

@@ -1,7 +1,5 @@
 """Tests that each checker passes in a healthy world and reports a broken one."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

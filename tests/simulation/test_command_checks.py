@@ -1,7 +1,5 @@
 """Tests the checkers of kicks, HTTP devices and webhooks by violating each invariant once."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

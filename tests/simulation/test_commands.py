@@ -3,8 +3,6 @@
 Timelines read from left to right; `X` marks a loss or a failure.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import (

@@ -1,7 +1,5 @@
 """`ok` means saved: how many files have a record at the moment of its confirmation."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 Timelines read from left to right; `X` marks the end of a connection or a process.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

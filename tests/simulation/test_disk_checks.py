@@ -1,7 +1,5 @@
 """Shows that the faults of disks take effect, and that each check of disks can fail."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

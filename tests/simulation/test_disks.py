@@ -1,7 +1,5 @@
 """Workers with disks: restarts, other cluster sizes, old and failing files, and long lives."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Explanations of statuses: the rule, the entries and the history, through faults."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

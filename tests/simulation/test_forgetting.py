@@ -1,7 +1,5 @@
 """Forgetting a user: in memory and in files, across partitions, restarts and restores."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

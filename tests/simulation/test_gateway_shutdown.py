@@ -1,7 +1,5 @@
 """Shutdown of a gateway with many clients: when they reconnect, and what watchers receive."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

@@ -4,8 +4,6 @@ All settings are defaults. An app needs a certain `offline`, so each test watche
 the webhooks of those who leave.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 

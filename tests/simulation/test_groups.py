@@ -1,7 +1,5 @@
 """Groups in simulated clusters: against a plain model, under faults, and for hidden users."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from unicodedata import normalize

@@ -1,7 +1,5 @@
 """What replicas drop after the horizon, and how nodes recover from a longer absence."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.messages import DURABLE, PRESENCE

@@ -4,8 +4,6 @@ Each scenario is the history in `tests/model/histories.py` for one of the `Rules
 `tests/model/parts.py`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.messages import PRESENCE

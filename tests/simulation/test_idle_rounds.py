@@ -1,7 +1,5 @@
 """What the promises of a quiet zone say, and how often they are sent."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.messages import GossipPromise

@@ -1,7 +1,5 @@
 """Idle devices show `away`, and keep that status across a reconnect."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs

@@ -1,7 +1,5 @@
 """An intent with an expiry time ends then, despite faults of clocks and links."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.vocabulary import Intent, UserStatus

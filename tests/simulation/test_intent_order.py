@@ -1,7 +1,5 @@
 """A user's latest intent wins, despite late arrivals and wrong clocks."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -5,8 +5,6 @@ her devices send `Bye` at that moment. Watchers at all gateways must receive the
 same answers to polls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """What a journal of seeds stores, and which files it refuses to resume."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

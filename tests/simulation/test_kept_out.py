@@ -4,8 +4,6 @@ Six users never leave. They lose their sessions, are kept out for 100 s, and ret
 backoff. A seventh has gone for good, so that a service which says nothing fails too.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count, islice, product
 

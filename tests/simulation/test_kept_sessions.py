@@ -1,7 +1,5 @@
 """What a silence keeps: sessions at their holder, and entries at a client that has moved."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

@@ -1,7 +1,5 @@
 """A subscriber to a key range receives only the users in that range, at any gateway."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

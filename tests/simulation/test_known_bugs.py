@@ -4,8 +4,6 @@
 Timelines read from left to right; `X` marks a loss or a failure.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

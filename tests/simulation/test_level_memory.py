@@ -1,7 +1,5 @@
 """With steady churn, the memory of all machines is level after two horizons."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import Counter, deque

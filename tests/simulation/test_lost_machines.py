@@ -1,7 +1,5 @@
 """The lease, and what the real supervisor does about a lost machine. All settings are defaults."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Messages, typing and counts between our own clients, in a cluster of two zones."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import ClusterConfig

@@ -1,7 +1,5 @@
 """Users who move to a part of their zone that is cut off, and users who act at such a gateway."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.gateway.upstream import shard

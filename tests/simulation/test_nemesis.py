@@ -1,7 +1,5 @@
 """Tests the effects of injected faults, and that the nemesis records whether they had any."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes with the default settings: what their death looks like, and what a change costs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import combinations, pairwise

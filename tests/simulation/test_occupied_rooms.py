@@ -1,7 +1,5 @@
 """The list of occupied rooms shows whom the rooms show, also while hidden users have entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import FindHidden, FindSources, WalkCommand

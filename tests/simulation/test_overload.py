@@ -1,7 +1,5 @@
 """While any gateway turns returning clients away, sessions are unreachable and do not leave."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -1,7 +1,5 @@
 """No answer and no lapse of time makes the service give up a webhook, and neither does erasure."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

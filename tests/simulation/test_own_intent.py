@@ -1,7 +1,5 @@
 """A user's devices read the intent, and change its text without ever ending `invisible`."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

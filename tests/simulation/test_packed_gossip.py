@@ -1,7 +1,5 @@
 """Whole clusters that gossip by the code path for large batches, omitting keys where possible."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt.table import entries

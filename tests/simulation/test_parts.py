@@ -1,7 +1,5 @@
 """Worlds in which a few rows fill a message: state sent in parts causes no false events."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.gateway.upstream import shard

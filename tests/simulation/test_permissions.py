@@ -1,7 +1,5 @@
 """The scenario `permissions`: no watcher is sent what is forbidden, and the oracle would notice."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The promise, in short schedules and in random plans with their judge."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs

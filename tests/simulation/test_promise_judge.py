@@ -1,7 +1,5 @@
 """Each rule of the promise's judge finds its breach in a hand-made record, and no sooner."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.lab.sim.promise.judge import (

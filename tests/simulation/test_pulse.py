@@ -1,7 +1,5 @@
 """Nodes with a pulse: what waits for a slot, what does not, and that nobody seems silent."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

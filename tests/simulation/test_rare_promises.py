@@ -1,7 +1,5 @@
 """Idle replicas that rarely gossip do not treat each other as silent."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Requests that the random workload never makes: counts, ranges, polls, ill-timed goodbyes."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

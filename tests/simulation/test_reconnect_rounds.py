@@ -1,7 +1,5 @@
 """Clients return to a cluster that has restarted with fewer gateways, under default settings."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Three or more zones: each row crosses once, and a third zone relays only what is missed."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 

@@ -1,7 +1,5 @@
 """What an app is sent after all disks are lost, and a backup is restored."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

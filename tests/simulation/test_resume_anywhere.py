@@ -3,8 +3,6 @@
 The random trials are in `resuming`. The scenarios here cover cases that the trials do not.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

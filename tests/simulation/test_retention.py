@@ -1,7 +1,5 @@
 """Limits on the age of records, and ephemeral users."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests that sampling checks and encoding does not change a world's behaviour."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.ids import ConnectionId

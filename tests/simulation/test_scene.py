@@ -1,7 +1,5 @@
 """Tests how the scene records calm periods and separations for the checkers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """With more nodes than replicas, one replica serves each shard, and the other is a spare."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

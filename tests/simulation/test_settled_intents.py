@@ -1,7 +1,5 @@
 """Gateways drop the intents of invisible users once these have settled, and reveal nobody by it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """A gateway moves some of its clients to another, and nobody else notices."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.actors.control.levelling import Leveller

@@ -1,7 +1,5 @@
 """Sentence 4 of the promise: what one sick machine costs the others, and how that ends."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """`presence sim` from outside: what it prints, writes, and refuses."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests link impairments, partition topologies and wall clocks."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

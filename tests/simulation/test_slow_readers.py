@@ -1,7 +1,5 @@
 """A subscriber that stops reading, and what it gets when it reads again."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.events import ClientCaughtUp, ClientLagging, ClientSent

@@ -1,7 +1,5 @@
 """A webhook is true when its request starts, however long it has waited for a slow app."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The maximum age of an answer that is not marked as stale."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

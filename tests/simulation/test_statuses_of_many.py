@@ -1,7 +1,5 @@
 """A change of many users' statuses ends no `invisible`, and erases no text."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import AmendIntent, ChangeStatuses, Choose, ReadIntent

@@ -1,7 +1,5 @@
 """Runs the scenarios of tests/stories in the simulated world, on nodes and apart."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.world_stage import WorldStage

@@ -3,8 +3,6 @@
 Each test breaks one thing in a healthy run.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

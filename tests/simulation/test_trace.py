@@ -1,7 +1,5 @@
 """Tests that equal traces have equal hashes, and different traces different ones."""
 
-from __future__ import annotations
-
 from presence_actors.lab.sim.cluster.world import Trace
 from tests.simulation.steering import arrive, small_world
 

@@ -1,7 +1,5 @@
 """A trigger keeps its count through restarts, and only while no return can have been missed."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A trigger frees a seat once its player is gone: not sooner, not twice, and not much later."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What a gateway publishes about a user while the user's intent is not yet available."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import SetActivity

@@ -1,7 +1,5 @@
 """One user on many devices: races between intents, posts, kicks and webhooks."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """All processes of a cluster restart while its clients keep running."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 import msgspec

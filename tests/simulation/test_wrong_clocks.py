@@ -1,7 +1,5 @@
 """Workers with a wall clock that is wrong by more than `drift_ms_max`."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.vocabulary import Bye

@@ -3,8 +3,6 @@
 Seeds above 2 run on nodes.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.client.events import Status, View

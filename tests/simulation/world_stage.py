@@ -1,7 +1,5 @@
 """Implements `Stage` in the simulated world, where a scenario runs without ever suspending."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from presence_actors.client.events import Event, translate

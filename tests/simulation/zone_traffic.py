@@ -1,7 +1,5 @@
 """Counts what crosses between simulated zones of two nodes, and what a new directory sends."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 from typing import Final

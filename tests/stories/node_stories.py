@@ -3,8 +3,6 @@
 If simulated workers and gateways are apart, the same scenarios describe a machine that runs both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

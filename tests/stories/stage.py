@@ -4,8 +4,6 @@
 sockets and real time. The times in a scenario are bounds for both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Scenarios that must pass both in the simulated world and on real Ray."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -1,10 +1,7 @@
 """Helpers for scenarios: queries on clients, and waiting for conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from presence_actors.client.events import Event, Join, Leave, Status, Update, View
 from tests.stories.stage import Person, Stage
@@ -26,7 +23,6 @@ __all__ = [
     "until_true",
 ]
 
-E = TypeVar("E", bound=Event)
 
 #: How long a change may take to reach a watcher on a busy machine.
 SOON_MS = 5_000
@@ -37,7 +33,7 @@ def gone_after_ms(stage: Stage) -> int:
     return stage.knobs.client_lease_ms + stage.knobs.grace_connection_ms
 
 
-def of_kind(person: Person, kind: type[E]) -> list[E]:
+def of_kind[E: Event](person: Person, kind: type[E]) -> list[E]:
     """Return the client's events of one type."""
     return [event for event in person.heard if isinstance(event, kind)]
 

@@ -1,7 +1,5 @@
 """Scenarios with two zones: two clusters connected only by peer links."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -38,8 +38,6 @@ _ROUND_SECONDS: Final = 60.0
 #: After these times, the home counts as too slow: for a small request, and for a whole backup.
 _CALL_SECONDS: Final = 15.0
 LAST_BACKUP_SECONDS: Final = 600.0
-
-_Result = TypeVar("_Result")
 
 
 class BackupKeeper:
@@ -207,12 +205,12 @@ class BackupKeeper:
         seats = [seat_of(one.name) for one in self.directory().workers]
         return await asyncio.gather(*(self._ask(seat, method, *arguments) for seat in seats))
 
-    async def _call(
+    async def _call[Result](
         self,
-        call: Callable[..., _Result],
+        call: Callable[..., Result],
         *arguments: object,
         timeout_s: float | None = _CALL_SECONDS,
-    ) -> _Result:
+    ) -> Result:
         async with asyncio.timeout(timeout_s):
             return await asyncio.wrap_future(in_daemon(call, *arguments))
 

@@ -4,7 +4,7 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,8 +20,6 @@ __all__ = ["in_daemon", "recalled"]
 
 #: A start waits this long for the backups, and then serves what it has.
 _LOOK_SECONDS: Final = 10.0
-
-_Result = TypeVar("_Result")
 
 
 def recalled(settings: Settings, notes: Iterable[bytes | None]) -> Settings:
@@ -42,7 +40,7 @@ def recalled(settings: Settings, notes: Iterable[bytes | None]) -> Settings:
     if place := settings.config.backups:
         try:
             listing, custodies = in_daemon(_look, place, settings.config.zone).result(_LOOK_SECONDS)
-        except (HomeFailed, TimeoutError):
+        except HomeFailed, TimeoutError:
             may_be_new, is_sealed, has_run = False, True, True
         else:
             roll.merge(custodies)
@@ -53,9 +51,9 @@ def recalled(settings: Settings, notes: Iterable[bytes | None]) -> Settings:
     return replace(settings, ended=ended, remembered=Remembered((*roll,), may_be_new, is_sealed))
 
 
-def in_daemon(call: Callable[..., _Result], *arguments: object) -> Future[_Result]:
+def in_daemon[Result](call: Callable[..., Result], *arguments: object) -> Future[Result]:
     """Make a call in a thread that cannot keep the process from exiting, as an executor's can."""
-    future: Future[_Result] = Future()
+    future: Future[Result] = Future()
 
     def run() -> None:
         if future.set_running_or_notify_cancel():

@@ -154,7 +154,7 @@ def hindrance_on(settings: Settings, machine: str, *, is_vacant: bool = True) ->
     # Ray sends a local function with its code, so the machine needs no package of ours.
     def check(encoded: bytes) -> str:
         try:
-            from presence_actors.actors.control.machine_checks import hindrance_here  # noqa: PLC0415
+            from presence_actors.actors.control.machine_checks import hindrance_here  # noqa: PLC0415, PLW0406
         except ImportError as error:
             return f"its Python cannot load the release ({error})"
         return hindrance_here(encoded, is_vacant=is_vacant)

@@ -7,7 +7,7 @@ the last directory that it published. It so knows of the machines that it cannot
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import cycle
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -51,8 +51,6 @@ STARTUP_WAIT_MS = 15_000
 RETRY_DELAY_MS = 5_000
 #: A claim that was last touched this long before its successor started may be in a snapshot.
 CLAIM_AGE_MS_MAX = 300_000
-
-_Key = TypeVar("_Key")
 
 
 class Missing(NamedTuple):
@@ -643,7 +641,7 @@ def _by_name(actors: Mapping[str, list[Seat]]) -> dict[NodeName, Seat]:
     return {seat.node_name: seat for seat in seats}
 
 
-def _renamed(machines: dict[_Key, str], old: str, new: str) -> dict[_Key, str]:
+def _renamed[Key](machines: dict[Key, str], old: str, new: str) -> dict[Key, str]:
     """Give a machine another address, unless that would make one machine of two."""
     if new in machines.values():
         return machines

@@ -301,7 +301,7 @@ async def ray_answers(address: str, *, timeout_s: float) -> bool | None:
                 writer.transport.abort()
     except OSError as error:
         return None if error.errno in (errno.EMFILE, errno.ENFILE) else False
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return False
     return True
 
@@ -400,7 +400,7 @@ def _counters(replica: ReplicaView) -> Counter[str]:
 def _memory_bytes() -> int:
     try:
         return psutil.Process().memory_info().rss
-    except (OSError, psutil.Error):  # A gateway may have no descriptor left.
+    except OSError, psutil.Error:  # A gateway may have no descriptor left.
         return 0
 
 

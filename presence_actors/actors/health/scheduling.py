@@ -26,7 +26,7 @@ def throttled_ms(proc: Path = _PROC, groups: Path = _CONTROL_GROUPS) -> int | No
         path = _cpu_stat(proc, groups)
         figures = dict(map(str.split, path.read_text().splitlines())) if path else {}
         return sum(int(figures.get(key, 0)) // units for key, units in _THROTTLED.items())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

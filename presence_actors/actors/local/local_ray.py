@@ -56,7 +56,7 @@ _OBJECT_STORE_BYTES: Final = 100_000_000
 _MARK: Final = "PRESENCE_RAY_FOLDER"
 
 #: {process id: head started by this process}, kept so that `stop` can reap the child.
-_children: Final[dict[int, "subprocess.Popen[bytes]"]] = {}
+_children: Final[dict[int, subprocess.Popen[bytes]]] = {}
 
 #: What a Ray on several machines needs too; see `deploy/ray.env`.
 COMMON_SETTINGS: Final = {
@@ -304,7 +304,7 @@ def _head_of(ray: LocalRay) -> psutil.Process | None:
 def _belongs_to(process: psutil.Process, ray: LocalRay) -> bool:
     try:
         return process.environ().get(_MARK) == ray.folder
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return False  # The process belongs to another user or has exited.
 
 

@@ -3,6 +3,8 @@
 No other module calls `ray.remote`, except `guardian`, which cannot import this one.
 """
 
+from __future__ import annotations
+
 import asyncio
 import contextlib
 import json
@@ -57,7 +59,7 @@ _SHUT_DOWN: Final = 1
 
 def create_actor(
     kind: type, name: str, settings: Settings, *, first: bool, machine: str
-) -> "ActorHandle[Any]":
+) -> ActorHandle[Any]:
     """Return the actor with this name, creating it if necessary.
 
     Args:
@@ -95,7 +97,7 @@ def stored(key: str, zone: str) -> bytes | None:
     return found
 
 
-def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
+def create_supervisor(kind: type, settings: Settings) -> ActorHandle[Any]:
     """Create a supervisor of this class. It ends those of earlier orders once it runs.
 
     Raises:
@@ -268,7 +270,7 @@ async def in_thread(function: Callable[..., Any], *arguments: object) -> Any:  #
         return await asyncio.to_thread(function, *arguments)
 
 
-def find_actor(name: str, zone: str) -> "ActorHandle[Any]":
+def find_actor(name: str, zone: str) -> ActorHandle[Any]:
     """Return the actor with this name; for `SUPERVISOR`, the newest supervisor.
 
     Raises:
@@ -311,7 +313,7 @@ def actor_names(zone: str) -> list[str]:
 
 def _create(
     kind: type, options: dict[str, Any], *arguments: object, **named: object
-) -> "ActorHandle[Any]":
+) -> ActorHandle[Any]:
     remote: Any = ray.remote(kind)
     handle: ActorHandle[Any] = remote.options(**options).remote(*arguments, **named)
     return handle

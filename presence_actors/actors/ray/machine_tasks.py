@@ -205,7 +205,6 @@ class MachineLogs:
         return "".join(self._read(machine, node) for machine, node in machines.items())
 
     def _read(self, machine: str, node: str) -> str:
-        text: str
         try:
             text, self._cursors[machine] = actor_factory.run_on(
                 node, read_after, self._path, self._cursors.get(machine, {})
@@ -217,4 +216,4 @@ class MachineLogs:
             self._unreadable.add(machine)
             return ""
         self._unreadable.discard(machine)
-        return text
+        return str(text)

@@ -16,7 +16,7 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -69,7 +69,6 @@ _RETRY_SECONDS: Final = 0.25
 SEATS_SECONDS: Final = 1.0
 _PORT_LAST: Final = 65_535
 
-Result = TypeVar("Result")
 
 ProcessEvent = MessagesReceived | ClusterChanged
 HostEvent = ProcessEvent | PeerLinked
@@ -195,11 +194,11 @@ class SeatRuntime:
         self._host = host
         self._inspect = inspect
 
-    def pair_with(self, other: "SeatRuntime") -> None:
+    def pair_with(self, other: SeatRuntime) -> None:
         """Send to another seat of this event loop by reference, without a link. Pair both ways."""
         self._paired[name_of(other.node)] = other
         if self._seat.role == "worker" and self._faults is None:
-            self._hub.carry(other._hub)  # noqa: SLF001  # the same class
+            self._hub.carry(other._hub)  # the same class
 
     async def start(self, open_edge: Callable[[], Awaitable[str]] | None = None) -> None:
         """Listen for peers and then, on a gateway, for clients. Retry until both succeed.
@@ -320,7 +319,7 @@ class SeatRuntime:
             self._host.close()
         await self._hub.close()
 
-    async def retry(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+    async def retry[Result](self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat a step of the start until it succeeds, and report its error meanwhile."""
         while True:
             try:
@@ -490,10 +489,10 @@ def end_process(_error: BaseException) -> None:
     os._exit(1)
 
 
-def exit_on_failure(task: "asyncio.Task[None]") -> None:
+def exit_on_failure(task: asyncio.Task[None]) -> None:
     """Exit the process if this task fails, so that the actor never runs half broken."""
 
-    def finished(task: "asyncio.Task[None]") -> None:
+    def finished(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.error("TaskFailed name=%s", task.get_name(), exc_info=error)
             end_process(error)

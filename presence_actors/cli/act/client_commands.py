@@ -35,7 +35,9 @@ if TYPE_CHECKING:
 
 _out = console()
 
-For = Annotated[str | None, typer.Option("--for", help="Exit after this time, such as 10s or 5m.")]
+For = Annotated[
+    str | None, typer.Option("--for", description="Exit after this time, such as 10s or 5m.")
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -47,17 +49,17 @@ def register(app: typer.Typer) -> None:
 
 
 def watch(  # noqa: PLR0913  # each is an option
-    users: Annotated[list[str], typer.Argument(help="Users to watch.")],
+    users: Annotated[list[str], typer.Argument(description="Users to watch.")],
     *,
     url: Url = None,
     token: Token = None,
-    me: Annotated[str | None, typer.Option("--as", help="User whose blocks apply.")] = None,
+    me: Annotated[str | None, typer.Option("--as", description="User whose blocks apply.")] = None,
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
     duration: For = None,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per event.")
+        bool, typer.Option("--json", description="Print one line of JSON per event.")
     ] = False,
 ) -> None:
     """Show the status of users, then every change. Watching makes nobody online."""
@@ -81,16 +83,16 @@ def watch(  # noqa: PLR0913  # each is an option
 
 
 def set_intent(  # noqa: PLR0913  # each is an option
-    user: Annotated[str, typer.Argument(help="User to set the status for.")],
+    user: Annotated[str, typer.Argument(description="User to set the status for.")],
     status: Annotated[
-        str, typer.Argument(help="away, dnd, invisible, or online to clear the status.")
+        str, typer.Argument(description="away, dnd, invisible, or online to clear the status.")
     ],
     *,
-    text: Annotated[str, typer.Option(help="Status text.")] = "",
-    emoji: Annotated[str, typer.Option(help="Status emoji.")] = "",
+    text: Annotated[str, typer.Option(description="Status text.")] = "",
+    emoji: Annotated[str, typer.Option(description="Status emoji.")] = "",
     until: Annotated[
         str | None,
-        typer.Option(help="Clear the status after a duration (30m, 1h30m, 2d) or at 17:30."),
+        typer.Option(description="Clear the status after a duration (30m, 1h30m, 2d) or at 17:30."),
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -124,13 +126,14 @@ def set_intent(  # noqa: PLR0913  # each is an option
 
 
 def join(  # noqa: PLR0913  # each is an option
-    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
+    room: Annotated[str, typer.Argument(description="Room name, such as lobby.")],
     *,
-    me: Annotated[str, typer.Option("--as", help="User to join as.")],
-    device: Annotated[str, typer.Option(help="Device to join from.")] = "desktop",
-    status: Annotated[str, typer.Option(help="online, away or dnd.")] = "online",
+    me: Annotated[str, typer.Option("--as", description="User to join as.")],
+    device: Annotated[str, typer.Option(description="Device to join from.")] = "desktop",
+    status: Annotated[str, typer.Option(description="online, away or dnd.")] = "online",
     meta: Annotated[
-        list[str] | None, typer.Option(help="Metadata visible to others, key=value; repeatable.")
+        list[str] | None,
+        typer.Option(description="Metadata visible to others, key=value; repeatable."),
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -161,14 +164,14 @@ def join(  # noqa: PLR0913  # each is an option
 
 
 def who(
-    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
+    room: Annotated[str, typer.Argument(description="Room name, such as lobby.")],
     *,
     url: Url = None,
     token: Token = None,
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", description="Print JSON.")] = False,
 ) -> None:
     """List the current members of a room, over HTTP."""
     import msgspec

@@ -37,10 +37,12 @@ def console(
     url: Url = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
-    ttl: Annotated[str, typer.Option(help="How long the link works; up to 24h.")] = "1h",
+    ttl: Annotated[str, typer.Option(description="How long the link works; up to 24h.")] = "1h",
     secret_file: Annotated[
         Path | None,
-        typer.Option(help="File with the cluster secret, for --url. Default: that of --zone."),
+        typer.Option(
+            description="File with the cluster secret, for --url. Default: that of --zone."
+        ),
     ] = None,
     key_file: KeyFile = None,
 ) -> None:

@@ -1,7 +1,5 @@
 """`presence explain`: says why a user has the status that watchers see."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec
@@ -28,20 +26,20 @@ def register(app: typer.Typer) -> None:
 
 
 def explain(
-    user: Annotated[str, typer.Argument(help="User to explain.")],
+    user: Annotated[str, typer.Argument(description="User to explain.")],
     *,
     watcher: Annotated[
-        str | None, typer.Option("--as", help="Explain what this user sees, with blocks.")
+        str | None, typer.Option("--as", description="Explain what this user sees, with blocks.")
     ] = None,
     url: Url = None,
     token: Annotated[
         str | None,
-        typer.Option(help=f"Token with the scope {Scope.EXPLAIN}. Default: a new one."),
+        typer.Option(description=f"Token with the scope {Scope.EXPLAIN}. Default: a new one."),
     ] = None,
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", description="Print JSON.")] = False,
 ) -> None:
     """Say why a user has her status or has left a room: sessions, triggers, refusals and more."""
     from presence_actors.cli.act.rendering import explanation_lines

@@ -59,21 +59,24 @@ _ANSWER_S: Final = 5.0
 Url = Annotated[
     list[str] | None,
     typer.Option(
-        "--url", help=f"Gateway URL; repeatable. Default: ${URL_VARIABLE}, or those of --zone."
+        "--url",
+        description=f"Gateway URL; repeatable. Default: ${URL_VARIABLE}, or those of --zone.",
     ),
 ]
 LocalZone = Annotated[
-    str | None, typer.Option("--zone", help="A zone started on this machine. Default: a.")
+    str | None, typer.Option("--zone", description="A zone started on this machine. Default: a.")
 ]
-Token = Annotated[str | None, typer.Option("--token", help="Client token. Default: a new one.")]
+Token = Annotated[
+    str | None, typer.Option("--token", description="Client token. Default: a new one.")
+]
 KeyFile = Annotated[
     Path | None,
     typer.Option(
         "--key-file",
-        help=f"File with the secret or private key that signs. Or set ${KEY_VARIABLE}.",
+        description=f"File with the secret or private key that signs. Or set ${KEY_VARIABLE}.",
     ),
 ]
-Namespace = Annotated[str, typer.Option("--ns", help="Namespace (tenant).")]
+Namespace = Annotated[str, typer.Option("--ns", description="Namespace (tenant).")]
 
 
 class Gateways(msgspec.Struct, frozen=True):
@@ -264,7 +267,7 @@ def _get(url: str, path: str, query: dict[str, str], bearer: str | None, wait_s:
 def _http_error(url: str, status: int, body: bytes) -> PresenceError:
     try:
         message = str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         message = f"HTTP {status}"
     text = f"{url}: {message}"
     return UsageError(text) if status in (400, 401, 403) else PresenceError(text)

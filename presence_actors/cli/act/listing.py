@@ -1,7 +1,5 @@
 """Lays out long lists. It does not import the client, which `presence who` does not need."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Mapping, Sequence

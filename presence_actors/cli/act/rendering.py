@@ -1,7 +1,5 @@
 """Formats the lines and tables that `presence watch`, `join`, `who` and `explain` print."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
@@ -285,7 +283,7 @@ def _transition(transition: Transition) -> tuple[str, ...]:
 def _aligned(rows: list[tuple[str, ...]]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
+        yield "  " + "  ".join(map(str.ljust, row, widths, strict=False)).rstrip()
 
 
 def _reach(explanation: Explanation) -> Iterator[str]:

@@ -16,23 +16,26 @@ from presence_actors.signing.names import NAMES_STEP, Exact, Name, Prefix
 
 _SCOPES = {scope.value.removeprefix("presence:"): scope for scope in Scope}
 
-Ttl = Annotated[str, typer.Option(help="How long it is valid.")]
-Join = Annotated[list[str] | None, typer.Option(help="A room to join and watch; repeatable.")]
-Watch = Annotated[list[str] | None, typer.Option(help="A room to watch; repeatable.")]
-Say = Annotated[list[str] | None, typer.Option(help="A room to broadcast in; repeatable.")]
-WatchUser = Annotated[list[str] | None, typer.Option(help="A user to watch; repeatable.")]
-Group = Annotated[list[str] | None, typer.Option(help="A group to watch; repeatable.")]
+Ttl = Annotated[str, typer.Option(description="How long it is valid.")]
+Join = Annotated[
+    list[str] | None, typer.Option(description="A room to join and watch; repeatable.")
+]
+Watch = Annotated[list[str] | None, typer.Option(description="A room to watch; repeatable.")]
+Say = Annotated[list[str] | None, typer.Option(description="A room to broadcast in; repeatable.")]
+WatchUser = Annotated[list[str] | None, typer.Option(description="A user to watch; repeatable.")]
+Group = Annotated[list[str] | None, typer.Option(description="A group to watch; repeatable.")]
 Keep = Annotated[
     list[str] | None,
-    typer.Option(help="A room in which triggers count her while invisible; repeatable."),
+    typer.Option(description="A room in which triggers count her while invisible; repeatable."),
 ]
 VisibleIn = Annotated[
     list[str] | None,
-    typer.Option(help="A room that shows her even while invisible; repeatable."),
+    typer.Option(description="A room that shows her even while invisible; repeatable."),
 ]
-TokenId = Annotated[str | None, typer.Option("--id", help="An id (jti) to revoke it by.")]
+TokenId = Annotated[str | None, typer.Option("--id", description="An id (jti) to revoke it by.")]
 Profile = Annotated[
-    list[str] | None, typer.Option(help="A field of the signed profile, key=value; repeatable.")
+    list[str] | None,
+    typer.Option(description="A field of the signed profile, key=value; repeatable."),
 ]
 
 
@@ -43,7 +46,7 @@ def register(app: typer.Typer) -> None:
 
 
 def token(  # noqa: PLR0913  # each is an option
-    user: Annotated[str, typer.Argument(help="User that the token identifies.")],
+    user: Annotated[str, typer.Argument(description="User that the token identifies.")],
     *,
     ttl: Ttl = "1h",
     namespace: Namespace = "default",
@@ -51,7 +54,7 @@ def token(  # noqa: PLR0913  # each is an option
     zone: LocalZone = None,
     scope: Annotated[
         list[str] | None,
-        typer.Option(help=f"For an app server: {', '.join(_SCOPES)}; repeatable."),
+        typer.Option(description=f"For an app server: {', '.join(_SCOPES)}; repeatable."),
     ] = None,
     join: Join = None,
     watch: Watch = None,
@@ -60,7 +63,8 @@ def token(  # noqa: PLR0913  # each is an option
     group: Group = None,
     token_id: TokenId = None,
     ephemeral: Annotated[
-        bool, typer.Option("--ephemeral", help="For a guest: store no last seen and no intent.")
+        bool,
+        typer.Option("--ephemeral", description="For a guest: store no last seen and no intent."),
     ] = False,
     profile: Profile = None,
     keep: Keep = None,
@@ -68,7 +72,8 @@ def token(  # noqa: PLR0913  # each is an option
     patterns: Annotated[
         bool | None,
         typer.Option(
-            "--patterns/--literal", help="Whether a * at the end of a name stands for anything."
+            "--patterns/--literal",
+            description="Whether a * at the end of a name stands for anything.",
         ),
     ] = None,
 ) -> None:
@@ -112,7 +117,7 @@ def token(  # noqa: PLR0913  # each is an option
 
 
 def permit(  # noqa: PLR0913  # each is an option
-    user: Annotated[str, typer.Argument(help="User that may show the permit.")],
+    user: Annotated[str, typer.Argument(description="User that may show the permit.")],
     *,
     ttl: Ttl = "1h",
     namespace: Namespace = "default",

@@ -1,7 +1,5 @@
 """Reaches the gateways for `presence watch` and `set`, without making the token's user online."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from http import HTTPStatus

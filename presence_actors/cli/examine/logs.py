@@ -3,6 +3,8 @@
 The log can be read whether its cluster is running or not.
 """
 
+from __future__ import annotations
+
 import contextlib
 import logging
 import os
@@ -46,26 +48,32 @@ def register(app: typer.Typer) -> None:
 
 def logs(  # noqa: PLR0913  # each is an option
     *,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for more lines.")] = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", description="Wait for more lines.")
+    ] = False,
     level: Annotated[
-        LogLevel, typer.Option(case_sensitive=False, help="Leave out lower levels.")
+        LogLevel, typer.Option(case_sensitive=False, description="Leave out lower levels.")
     ] = LogLevel.DEBUG,
     process: Annotated[
         list[str] | None,
-        typer.Option(help="Only this process, such as node-0, g0 or supervisor; repeatable."),
+        typer.Option(
+            description="Only this process, such as node-0, g0 or supervisor; repeatable."
+        ),
     ] = None,
-    since: Annotated[str | None, typer.Option(help="Only this recent, such as 30m.")] = None,
+    since: Annotated[str | None, typer.Option(description="Only this recent, such as 30m.")] = None,
     tail: Annotated[
-        int | None, typer.Option("--tail", "-n", min=0, help="Only this many of the latest.")
+        int | None, typer.Option("--tail", "-n", ge=0, description="Only this many of the latest.")
     ] = None,
     as_json: AsJson = False,
     zone: Zone = "a",
     folder: Annotated[
         Path | None,
-        typer.Option("--logs", metavar="DIR", help="The folder. Default: that of the last start."),
+        typer.Option(
+            "--logs", metavar="DIR", description="The folder. Default: that of the last start."
+        ),
     ] = None,
     address: Annotated[
-        str | None, typer.Option(help="Read all machines of the Ray at HOST:PORT, or auto.")
+        str | None, typer.Option(description="Read all machines of the Ray at HOST:PORT, or auto.")
     ] = None,
     config: ConfigFile = None,
 ) -> None:
@@ -127,7 +135,7 @@ def echoed_log(config: ClusterConfig) -> Iterator[None]:
         thread.join(timeout=2.0)
 
 
-def _current(state: "StateFolder", last: ClusterConfig) -> ClusterConfig:
+def _current(state: StateFolder, last: ClusterConfig) -> ClusterConfig:
     with contextlib.suppress(UsageError):
         if (running := state.read()) is not None:
             return running.config
@@ -145,7 +153,7 @@ def _for_stderr(entry: Entry, form: LogFormat) -> str:
     return text
 
 
-def _log_folder(state: "StateFolder", given: Path | None, config: Path | None) -> Path:
+def _log_folder(state: StateFolder, given: Path | None, config: Path | None) -> Path:
     if given is not None:
         return given.expanduser().absolute()
     if (recorded := state.read_log_folder()) is not None:
@@ -154,7 +162,7 @@ def _log_folder(state: "StateFolder", given: Path | None, config: Path | None) -
     return state.log_folder() if in_file is None else Path(in_file.value)
 
 
-def _say_what_is_missing(state: "StateFolder", path: Path, *, follow: bool) -> None:
+def _say_what_is_missing(state: StateFolder, path: Path, *, follow: bool) -> None:
     with contextlib.suppress(UsageError):
         if (running := state.read()) is not None and running.is_external:
             warn(f"this is the log of this machine; for all, add: --address {running.address}")
@@ -215,9 +223,9 @@ def _actors_named(name: str) -> list[str]:
 
 
 def pseudonym(
-    users: Annotated[list[str], typer.Argument(metavar="USER...", help="The users' ids.")],
+    users: Annotated[list[str], typer.Argument(metavar="USER...", description="The users' ids.")],
     *,
-    namespace: Annotated[str, typer.Option(help="The users' namespace.")] = "default",
+    namespace: Annotated[str, typer.Option(description="The users' namespace.")] = "default",
     zone: Zone = "a",
 ) -> None:
     """Print the keyed hashes under which the running cluster logs these users."""

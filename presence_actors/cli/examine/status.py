@@ -1,5 +1,7 @@
 """`presence status | doctor | webhooks`: commands that examine a running cluster."""
 
+from __future__ import annotations
+
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -20,13 +22,13 @@ _STYLES: Final = {"warning": "yellow", "failure": "red"}
 
 Url = Annotated[
     list[str] | None,
-    typer.Option("--url", help="Ask this gateway; repeatable. Default: those of --zone."),
+    typer.Option("--url", description="Ask this gateway; repeatable. Default: those of --zone."),
 ]
 SecretFile = Annotated[
     Path | None,
-    typer.Option(help="File with the cluster secret, for --url. Default: that of --zone."),
+    typer.Option(description="File with the cluster secret, for --url. Default: that of --zone."),
 ]
-Timeout = Annotated[str, typer.Option(help="How long to wait for each process.")]
+Timeout = Annotated[str, typer.Option(description="How long to wait for each process.")]
 
 _out = console()
 _err = console(stderr=True)
@@ -138,7 +140,7 @@ def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = Fal
         _out.print(table)
 
 
-def _state_checks(folder: Path) -> list["Check"]:
+def _state_checks(folder: Path) -> list[Check]:
     """Check the state folder, and name each of its secrets that is not private."""
     from presence_actors.actors.health.monitor import modes_of
     from presence_actors.cli.examine.checks import Level, privacy_check

@@ -32,7 +32,7 @@ ConfigFile = Annotated[
         readable=False,
         # The default of `--zone` depends on it.
         is_eager=True,
-        help="TOML file with options, settings and limits. Flags override it.",
+        description="TOML file with options, settings and limits. Flags override it.",
     ),
 ]
 

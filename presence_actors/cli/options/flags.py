@@ -24,16 +24,21 @@ from presence_actors.cli.options.values import (
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError
 
-_Knob = Annotated[list[str] | None, typer.Option(help="Timing setting as name=value; repeatable.")]
+_Knob = Annotated[
+    list[str] | None, typer.Option(description="Timing setting as name=value; repeatable.")
+]
 _Limit = Annotated[
     list[str] | None,
-    typer.Option(help="Limit per user or address as name=number, name=off or all=off; repeatable."),
+    typer.Option(
+        description="Limit per user or address as name=number, name=off or all=off; repeatable."
+    ),
 ]
 _Unset = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME",
-        help="Set an option, setting or limit back to its default, such as jwt-old-key-file; "
+        description="Set an option, setting or limit back to its default, such as "
+        "jwt-old-key-file; "
         "repeatable.",
     ),
 ]
@@ -107,7 +112,7 @@ def flag_of(option: Option, flags: Iterable[str], default: object = None) -> ins
     """Return the parameter from which typer makes an option's flags."""
     info = typer.Option(
         *flags,
-        help=option.help,
+        description=option.help,
         hidden=not option.help,
         metavar=option.kind.metavar,
         rich_help_panel=option.panel,

@@ -4,6 +4,8 @@ To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A se
 in `Settings` instead, and its entry has a `load` function.
 """
 
+from __future__ import annotations
+
 import os
 import re
 from collections.abc import Callable
@@ -215,26 +217,26 @@ def _unpublished(path: Path, option: str) -> bytes:
     return content
 
 
-def _token_key(path: Path, option: str) -> "Secret":
+def _token_key(path: Path, option: str) -> Secret:
     from presence_actors.actors.settings import Secret
 
     return Secret(read_secret(path, option))
 
 
-def _bearer_token(path: Path, option: str) -> "Secret":
+def _bearer_token(path: Path, option: str) -> Secret:
     from presence_actors.actors.settings import Secret
 
     return Secret(plain_key(_unpublished(path, option)))
 
 
-def _link_secret(path: Path, option: str) -> "Secret":
+def _link_secret(path: Path, option: str) -> Secret:
     from presence_actors.actors.local.state_folder import parse_secret
     from presence_actors.actors.settings import Secret
 
     return Secret(parse_secret(_unpublished(path, option), str(path)))
 
 
-def _webhook_keys(path: Path, option: str) -> "tuple[Secret, ...]":
+def _webhook_keys(path: Path, option: str) -> tuple[Secret, ...]:
     from presence_actors.actors.settings import Secret
     from presence_actors.signing.webhooks import webhook_keys
 

@@ -4,6 +4,8 @@ Each source yields `Values`. An option's key is its name; a setting has `knob.NA
 `limit.NAME`.
 """
 
+from __future__ import annotations
+
 import contextlib
 import dataclasses
 import shlex
@@ -103,7 +105,7 @@ def field_of(settings: object, option: Option) -> Any:  # noqa: ANN401  # by its
     return settings
 
 
-def values_of(settings: "Settings") -> Values:
+def values_of(settings: Settings) -> Values:
     """Return the values that give these settings, without the options for secrets."""
     config = settings.config
     implied: tuple[str, ...] = ("nodes",) if config.nodes_per_machine else (_POOL,)
@@ -157,7 +159,7 @@ class GivenOptions:
         """The address of the Ray to use; None for a local Ray."""
         return self.values.get(ADDRESS.name, Value(None)).value or None
 
-    def settings(self, *, read_secrets: bool = True) -> "Settings":
+    def settings(self, *, read_secrets: bool = True) -> Settings:
         """Return the settings of a new cluster. An empty link secret stands for any.
 
         Raises:
@@ -168,7 +170,7 @@ class GivenOptions:
         base = Settings(config=ClusterConfig(), link_secret=Secret(b""))
         return self._applied({}, base, read_secrets=read_secrets)
 
-    def applied_to(self, running: "Settings") -> "Settings":
+    def applied_to(self, running: Settings) -> Settings:
         """Return the settings of a running cluster with these options. Raises like `settings`.
 
         All else stays, also the secrets whose files are not given. The exceptions go back to their
@@ -227,7 +229,7 @@ class GivenOptions:
                     raise located(where, error) from error
             raise
 
-    def _applied(self, kept: Values, base: "Settings", *, read_secrets: bool = True) -> "Settings":
+    def _applied(self, kept: Values, base: Settings, *, read_secrets: bool = True) -> Settings:
         values = overlaid(kept, self.values)
         if not values.get("link_host", Value("")).value:
             values["link_host"] = Value("127.0.0.1" if self.address is None else "node")
@@ -259,7 +261,7 @@ class GivenOptions:
         )
 
 
-def _has_derived_lease(settings: "Settings") -> bool:
+def _has_derived_lease(settings: Settings) -> bool:
     """Return whether the lease is to follow `unreachable_ms_max`, as it would in a new cluster."""
     knobs = settings.config.knobs
     followed = Knobs(unreachable_ms_max=knobs.unreachable_ms_max)
@@ -290,7 +292,7 @@ def _config_of(values: Mapping[str, Any]) -> ClusterConfig:
 
     provider = {name: value for name, value in fields("config", "idp").items() if value}
     # `TokenVerifier` names the option that an incomplete provider lacks.
-    required = dict.fromkeys(("jwks", "issuer", "audience"), "")
+    required: dict[str, Any] = dict.fromkeys(("jwks", "issuer", "audience"), "")
     return ClusterConfig(
         **fields("config"),
         idp=IdentityProvider(**required | provider) if provider else None,
@@ -315,7 +317,7 @@ class Difference(NamedTuple):
         )
 
 
-def differences(running: "Settings", wanted: "Settings") -> list[Difference]:
+def differences(running: Settings, wanted: Settings) -> list[Difference]:
     """Return what differs, including this process's release. An empty link secret matches any."""
     from presence_actors.actors.release import this_release
 
@@ -337,7 +339,7 @@ def differences(running: "Settings", wanted: "Settings") -> list[Difference]:
     return found
 
 
-def require_same(running: "Settings", requested: "Settings", given: GivenOptions) -> None:
+def require_same(running: Settings, requested: Settings, given: GivenOptions) -> None:
     """Check that a running cluster is the one that `presence up` was asked for.
 
     Raises:
@@ -369,7 +371,7 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
 
 
 def _flags(
-    found: list[Difference], running: "Settings", requested: "Settings", given: GivenOptions
+    found: list[Difference], running: Settings, requested: Settings, given: GivenOptions
 ) -> Iterator[str]:
     """Yield the arguments of `presence restart` that remove the differences."""
     # Another preset changes most settings by itself.

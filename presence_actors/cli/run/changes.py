@@ -1,5 +1,7 @@
 """`presence deploy | scale | restart | drain | drain-zone | retire-zone`: change a cluster."""
 
+from __future__ import annotations
+
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -18,8 +20,10 @@ if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.settings import Settings
 
-Over = Annotated[str, typer.Option(help="Spread the reconnects of each gateway over this time.")]
-Wait = Annotated[bool, typer.Option(help="Wait until the change is complete.")]
+Over = Annotated[
+    str, typer.Option(description="Spread the reconnects of each gateway over this time.")
+]
+Wait = Annotated[bool, typer.Option(description="Wait until the change is complete.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -43,7 +47,7 @@ def deploy(given: GivenOptions, *, timeout: Timeout = "10m") -> None:
     require_ray()
     from presence_actors.actors import deployment
 
-    def changed(running: "Settings") -> "Settings | None":
+    def changed(running: Settings) -> Settings | None:
         wanted = given.applied_to(running)
         return wanted if differences(running, wanted) else None
 
@@ -71,8 +75,10 @@ def deploy(given: GivenOptions, *, timeout: Timeout = "10m") -> None:
 
 def scale(  # each is an option
     *,
-    nodes: Annotated[int | None, typer.Option(help="Number of nodes.")] = None,
-    replicas: Annotated[int | None, typer.Option(help="Number of replicas per shard.")] = None,
+    nodes: Annotated[int | None, typer.Option(description="Number of nodes.")] = None,
+    replicas: Annotated[
+        int | None, typer.Option(description="Number of replicas per shard.")
+    ] = None,
     over: Over = "10s",
     wait: Wait = True,
     zone: Zone = "a",
@@ -96,11 +102,13 @@ def restart(
     given: GivenOptions,
     *,
     rolling: Annotated[
-        bool, typer.Option("--rolling", help="Restart one process at a time; required.")
+        bool, typer.Option("--rolling", description="Restart one process at a time; required.")
     ] = False,
     refuse_old_tokens: Annotated[
         bool,
-        typer.Option("--refuse-old-tokens", help="Let a new key disconnect the old key's clients."),
+        typer.Option(
+            "--refuse-old-tokens", description="Let a new key disconnect the old key's clients."
+        ),
     ] = False,
     over: Over = "10s",
     wait: Wait = True,
@@ -127,7 +135,7 @@ def restart(
     _follow(cluster, running, wait=wait)
 
 
-def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:
+def _follow(cluster: Cluster, before: Settings, *, wait: bool) -> None:
     """Print what changes, and then each step once."""
     from presence_actors.actors.local.state_folder import command_for
 
@@ -156,10 +164,10 @@ def _follow(cluster: "Cluster", before: "Settings", *, wait: bool) -> None:
 
 
 def drain_gateway(
-    gateway: Annotated[str, typer.Argument(help="A gateway, such as g0.")],
+    gateway: Annotated[str, typer.Argument(description="A gateway, such as g0.")],
     *,
-    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
-    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    over: Annotated[str, typer.Option(description="Spread the reconnects over this time.")] = "10s",
+    undo: Annotated[bool, typer.Option("--undo", description="Accept clients again.")] = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
@@ -184,12 +192,12 @@ def drain_gateway(
 
 
 def drain_zone(
-    zone: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to empty.")],
+    zone: Annotated[str, typer.Argument(metavar="ZONE", description="The zone to empty.")],
     *,
-    to: Annotated[str, typer.Option(metavar="ZONE", help="The zone that takes over.")] = "",
-    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
-    timeout: Annotated[str, typer.Option(help="Stop waiting after this time.")] = "10m",
-    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    to: Annotated[str, typer.Option(metavar="ZONE", description="The zone that takes over.")] = "",
+    over: Annotated[str, typer.Option(description="Spread the reconnects over this time.")] = "10s",
+    timeout: Annotated[str, typer.Option(description="Stop waiting after this time.")] = "10m",
+    undo: Annotated[bool, typer.Option("--undo", description="Accept clients again.")] = False,
     address: Address = None,
 ) -> None:
     """Move all clients to another zone without events, and wait until it has saved all records."""
@@ -212,11 +220,11 @@ def drain_zone(
 
 
 def retire_zone(
-    retired: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to retire.")],
+    retired: Annotated[str, typer.Argument(metavar="ZONE", description="The zone to retire.")],
     *,
     zone: Zone = "a",
     address: Address = None,
-    undo: Annotated[bool, typer.Option("--undo", help="Restore a retired zone.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", description="Restore a retired zone.")] = False,
 ) -> None:
     """Retire a zone that will not come back, and report its users as gone."""
     cluster = attach(zone, address)

@@ -1,5 +1,7 @@
 """`presence config show | check`: prints or validates a configuration, and starts nothing."""
 
+from __future__ import annotations
+
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
-    group = typer.Typer(no_args_is_help=True, help="Show or check a configuration.")
+    group = typer.Typer(no_args_is_help=True, description="Show or check a configuration.")
     group.command()(with_cluster_options(show))
     group.command()(with_cluster_options(check))
     app.add_typer(group, name="config")
@@ -28,7 +30,7 @@ def show(
     given: GivenOptions,
     *,
     running: Annotated[
-        bool, typer.Option("--running", help="Show that of the running cluster instead.")
+        bool, typer.Option("--running", description="Show that of the running cluster instead.")
     ] = False,
 ) -> None:
     """Print the configuration that `presence up` would use, as a file for --config.
@@ -46,7 +48,7 @@ def show(
     sys.stdout.write(settings_text(settings, address))
 
 
-def settings_text(settings: "Settings", address: str | None) -> str:
+def settings_text(settings: Settings, address: str | None) -> str:
     """Return the configuration file that starts a cluster with these settings."""
     files = {name: Value(path) for name, path in settings.key_files.items()}
     unnamed = [
@@ -74,7 +76,7 @@ def check(given: GivenOptions) -> None:
     say(f"the configuration of zone {given.zone} is valid")
 
 
-def print_warnings(given: GivenOptions, settings: "Settings") -> None:
+def print_warnings(given: GivenOptions, settings: Settings) -> None:
     """Print the likely mistakes in valid options. This fetches public keys as a gateway does.
 
     A failed fetch is no error: a provider's outage must not keep a cluster from starting.

@@ -1,5 +1,7 @@
 """`presence fault | cut | heal`: inject faults into links and clocks, and between zones."""
 
+from __future__ import annotations
+
 import contextlib
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -15,7 +17,7 @@ if TYPE_CHECKING:
     from presence_actors.actors.local.state_folder import ClusterState, StateFolder
 
 fault_app = typer.Typer(
-    no_args_is_help=True, help="Inject faults into links and clocks (needs up --faults)."
+    no_args_is_help=True, description="Inject faults into links and clocks (needs up --faults)."
 )
 
 #: Stamps from a fast clock disturb the cluster for this long after the fault is healed.
@@ -29,9 +31,9 @@ def register(app: typer.Typer) -> None:
     app.command(name="heal")(heal_zones)
 
 
-OneWay = Annotated[bool, typer.Option("--one-way", help="Only from source to target.")]
-Source = Annotated[str, typer.Argument(help="An actor, such as w0 or g1.")]
-Target = Annotated[str, typer.Argument(help="The actor at the other end.")]
+OneWay = Annotated[bool, typer.Option("--one-way", description="Only from source to target.")]
+Source = Annotated[str, typer.Argument(description="An actor, such as w0 or g1.")]
+Target = Annotated[str, typer.Argument(description="The actor at the other end.")]
 
 
 @fault_app.command()
@@ -53,7 +55,7 @@ def cut(
 def delay(
     source: Source,
     target: Target,
-    duration: Annotated[str, typer.Argument(help="Delay in each direction, such as 50ms.")],
+    duration: Annotated[str, typer.Argument(description="Delay in each direction, such as 50ms.")],
     *,
     one_way: OneWay = False,
     zone: Zone = "a",
@@ -71,7 +73,7 @@ def delay(
 def loss(
     source: Source,
     target: Target,
-    fraction: Annotated[str, typer.Argument(help="Fraction to drop, such as 5% or 0.05.")],
+    fraction: Annotated[str, typer.Argument(description="Fraction to drop, such as 5% or 0.05.")],
     *,
     one_way: OneWay = False,
     zone: Zone = "a",
@@ -88,9 +90,11 @@ def loss(
 @fault_app.command()
 def clock(
     actor: Source,
-    offset: Annotated[str, typer.Argument(help="How far ahead, such as 10s; at most 1m.")],
+    offset: Annotated[str, typer.Argument(description="How far ahead, such as 10s; at most 1m.")],
     *,
-    behind: Annotated[bool, typer.Option("--behind", help="Set the clock back instead.")] = False,
+    behind: Annotated[
+        bool, typer.Option("--behind", description="Set the clock back instead.")
+    ] = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
@@ -111,8 +115,8 @@ def heal(*, zone: Zone = "a", address: Address = None) -> None:
 
 
 def cut_zones(
-    source: Annotated[str, typer.Argument(help="A zone on this machine, such as a.")],
-    target: Annotated[str, typer.Argument(help="The other zone.")],
+    source: Annotated[str, typer.Argument(description="A zone on this machine, such as a.")],
+    target: Annotated[str, typer.Argument(description="The other zone.")],
 ) -> None:
     """Silently partition two zones on this machine (both need up --faults)."""
     _require_faults(source)
@@ -147,7 +151,7 @@ def heal_zones() -> None:
         )
 
 
-def _heal_zone(folder: "StateFolder") -> bool:
+def _heal_zone(folder: StateFolder) -> bool:
     """Remove a zone's faults. Return False if it has no cluster that allows faults."""
     state = folder.read()
     if state is None or not state.config.faults:
@@ -157,7 +161,7 @@ def _heal_zone(folder: "StateFolder") -> bool:
     return True
 
 
-def _require_faults(zone: str) -> "ClusterState":
+def _require_faults(zone: str) -> ClusterState:
     from presence_actors.actors.local.state_folder import command_for
 
     state = state_folder_of(zone).read()

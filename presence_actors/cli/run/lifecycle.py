@@ -1,5 +1,7 @@
 """`presence up | down`: start a cluster from flags and a configuration file, and stop it."""
 
+from __future__ import annotations
+
 import contextlib
 import signal
 import time
@@ -37,16 +39,18 @@ if TYPE_CHECKING:
 #: How often `--foreground` checks that the cluster is alive.
 _POLL_SECONDS: Final = 0.2
 
-Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
+Timeout = Annotated[str, typer.Option(description="Abort the start after this time, such as 10m.")]
 Machines = Annotated[
     int,
-    typer.Option(min=0, help="With --address: wait until that Ray runs on this many machines."),
+    typer.Option(
+        ge=0, description="With --address: wait until that Ray runs on this many machines."
+    ),
 ]
 Foreground = Annotated[
     bool,
     typer.Option(
         "--foreground",
-        help="Run until Ctrl-C or SIGTERM, then stop the cluster. Prints the log meanwhile.",
+        description="Run until Ctrl-C or SIGTERM, then stop the cluster. Prints the log meanwhile.",
     ),
 ]
 
@@ -60,7 +64,7 @@ def register(app: typer.Typer) -> None:
 def up(
     given: GivenOptions,
     *,
-    wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
+    wait: Annotated[bool, typer.Option(description="Wait until the cluster is ready.")] = True,
     timeout: Timeout = "3m",
     machines: Machines = 0,
     foreground: Foreground = False,
@@ -94,7 +98,9 @@ def up(
 
 def down(
     *,
-    force: Annotated[bool, typer.Option("--force", help="Stop even if records are lost.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", description="Stop even if records are lost.")
+    ] = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
@@ -135,7 +141,7 @@ def _without_backup(zone: str, trouble: str) -> PresenceError:
     )
 
 
-def _stop_server(server: "ServerProcess", zone: str, *, force: bool) -> str | None:
+def _stop_server(server: ServerProcess, zone: str, *, force: bool) -> str | None:
     """Stop `presence serve`, or clean up after its crash. Describe the records that are lost."""
     from presence_actors.actors.backups.keeper import LAST_BACKUP_SECONDS
     from presence_actors.actors.health.diagnosis import unsaved_records
@@ -166,14 +172,14 @@ def _stop_server(server: "ServerProcess", zone: str, *, force: bool) -> str | No
 
 
 def _start(
-    requested: "Settings",
+    requested: Settings,
     given: GivenOptions,
     machines: int,
     *,
     wait: bool,
     timeout_s: float,
     tied: bool,
-) -> "Cluster":
+) -> Cluster:
     """Return the running cluster if it matches the request, or start one if none is running."""
     from presence_actors.actors.release import require_ray
 
@@ -194,7 +200,7 @@ def _start(
         )
 
 
-def closed_shards(cluster: "Cluster") -> str | None:
+def closed_shards(cluster: Cluster) -> str | None:
     """Describe the shards that lack their records, and the ways out."""
     from presence_actors.actors.local.state_folder import command_for
 
@@ -209,7 +215,7 @@ def closed_shards(cluster: "Cluster") -> str | None:
     )
 
 
-def print_started(cluster: "Cluster", *, waited: bool) -> None:
+def print_started(cluster: Cluster, *, waited: bool) -> None:
     """Print a new cluster's addresses, and what its operator should know."""
     from presence_actors.actors.health.racks import judge_racks
     from presence_actors.actors.local.addresses import is_wildcard
@@ -247,7 +253,7 @@ def print_started(cluster: "Cluster", *, waited: bool) -> None:
     _warn_if_retired(cluster)
 
 
-def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
+def run_in_foreground(cluster: Cluster, announce: Callable[[], None]) -> None:
     """Keep a cluster running until a signal. All but SIGINT succeed, unless records are lost.
 
     Args:
@@ -278,7 +284,7 @@ def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
         raise KeyboardInterrupt
 
 
-def _warn_if_retired(ours: "Cluster") -> None:
+def _warn_if_retired(ours: Cluster) -> None:
     """Warn about zones on this machine that have retired this zone and so hide its users.
 
     The zones joined with this one are recognised by their shared link secret.

@@ -1,5 +1,7 @@
 """`presence cert | secret`: make the certificates and change the secret that protect peer links."""
 
+from __future__ import annotations
+
 import datetime as dt
 import secrets
 from pathlib import Path
@@ -19,25 +21,31 @@ if TYPE_CHECKING:
 _CA_KEY_FILE: Final = "ca.key"
 _LINK_SECRET_BYTES: Final = 32
 
-File = Annotated[Path, typer.Argument(help="The file of --secret-file. It is changed in place.")]
+File = Annotated[
+    Path, typer.Argument(description="The file of --secret-file. It is changed in place.")
+]
 
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(cert)
-    group = typer.Typer(no_args_is_help=True, help="Change the cluster secret while zones run.")
+    group = typer.Typer(
+        no_args_is_help=True, description="Change the cluster secret while zones run."
+    )
     group.command()(add)
     group.command()(drop)
     app.add_typer(group, name="secret")
 
 
 def cert(
-    zones: Annotated[list[str], typer.Argument(metavar="ZONE...", help="Zones, such as a b.")],
+    zones: Annotated[
+        list[str], typer.Argument(metavar="ZONE...", description="Zones, such as a b.")
+    ],
     *,
     folder: Annotated[
-        Path, typer.Option("--dir", help="Folder of the CA; each zone gets a folder in it.")
+        Path, typer.Option("--dir", description="Folder of the CA; each zone gets a folder in it.")
     ] = Path("certs"),
-    days: Annotated[int, typer.Option(min=1, max=3650, help="Days until they expire.")] = 365,
+    days: Annotated[int, typer.Option(ge=1, le=3650, description="Days until they expire.")] = 365,
 ) -> None:
     """Make or renew the certificates of zones, for up --link-tls. Makes a CA if there is none.
 
@@ -70,7 +78,7 @@ def cert(
         raise UsageError(f"{error.filename} cannot be used ({error.strerror})") from error
 
 
-def _authority(folder: Path, now: dt.datetime) -> "KeyPair":
+def _authority(folder: Path, now: dt.datetime) -> KeyPair:
     """Return the CA in the folder. Make one only if the folder has no part of a CA."""
     from presence_actors.actors.local.secret_files import write_secret
     from presence_actors.links.authority import KeyPair, new_authority
@@ -121,7 +129,7 @@ def drop(file: File) -> None:
     say(f"copy it to all zones, and run in each: presence restart --rolling --secret-file {file}")
 
 
-def _read(file: Path) -> "ClusterSecret":
+def _read(file: Path) -> ClusterSecret:
     from presence_actors.actors.local.state_folder import LINK_SECRET_FILE, parse_secret
     from presence_actors.cli.options.table import read_secret
     from presence_actors.links.cluster_secret import ClusterSecret
@@ -135,7 +143,7 @@ def _read(file: Path) -> "ClusterSecret":
     return ClusterSecret.decode(parse_secret(read_secret(file, "secret-file"), str(file)))
 
 
-def _write(file: Path, secret: "ClusterSecret", links: tuple[bytes, ...]) -> None:
+def _write(file: Path, secret: ClusterSecret, links: tuple[bytes, ...]) -> None:
     from presence_actors.actors.local.secret_files import write_secret
 
     try:

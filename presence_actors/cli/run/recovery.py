@@ -3,6 +3,8 @@
 The last two give an operator's word on what a cluster cannot know.
 """
 
+from __future__ import annotations
+
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -32,7 +34,9 @@ def register(app: typer.Typer) -> None:
 def backup(
     file: Annotated[
         str,
-        typer.Argument(help="A file or URL, whose older backup it replaces, or a folder for it."),
+        typer.Argument(
+            description="A file or URL, whose older backup it replaces, or a folder for it."
+        ),
     ] = "",
     *,
     zone: Zone = "a",
@@ -94,25 +98,25 @@ def restore(
     file: Annotated[
         str,
         typer.Argument(
-            help="The file or URL of a backup, the file of a stopped worker, or a folder of "
+            description="The file or URL of a backup, the file of a stopped worker, or a folder of "
             "backups for its newest. Default: the service's own --backups."
         ),
     ] = "",
     *,
     replace: Annotated[
-        bool, typer.Option("--replace", help="Let the file win against newer records.")
+        bool, typer.Option("--replace", description="Let the file win against newer records.")
     ] = False,
     data: Annotated[
         Path | None,
         typer.Option(
-            help="The data folder of a stopped service. Its next start then merges the file "
+            description="The data folder of a stopped service. Its next start then merges the file "
             "before it shows any user."
         ),
     ] = None,
     share_data: Annotated[
         bool,
         typer.Option(
-            "--share-data", help="With --data: even if only another zone has records there."
+            "--share-data", description="With --data: even if only another zone has records there."
         ),
     ] = False,
     zone: Zone = "a",
@@ -149,7 +153,7 @@ def restore(
         say(f"restored {file}: {listed}")
 
 
-def _place(given: str, service: "Callable[[], Service]") -> str:
+def _place(given: str, service: Callable[[], Service]) -> str:
     """Return a URL or an absolute path; by default the home of a running service's backups."""
     if not (given or service().config.backups):
         raise UsageError("the service has no --backups", remedy="give a file, a folder or a URL")
@@ -157,7 +161,7 @@ def _place(given: str, service: "Callable[[], Service]") -> str:
     return given if "://" in given else str(Path(given).expanduser().absolute())
 
 
-def _read(place: str, zone: str) -> "tuple[str, list[StoredShard]]":
+def _read(place: str, zone: str) -> tuple[str, list[StoredShard]]:
     """Return the place and the content of a backup, or of a zone's newest in a folder."""
     from presence_actors.actors.backups.copying import read_backup
     from presence_actors.storage.backup_home import BackupHome, fetched, kind_of
@@ -192,7 +196,7 @@ def _restore_at_start(file: str, folder: Path, config: ClusterConfig, *, as_json
         say(f"the next start with {folder} merges the {count:,} records of {file}")
 
 
-def _warn_of_webhooks(content: "list[StoredShard]") -> None:
+def _warn_of_webhooks(content: list[StoredShard]) -> None:
     from presence_actors.actors.backups.copying import count_webhooks
 
     users, triggers = count_webhooks(content)
@@ -204,7 +208,7 @@ def _warn_of_webhooks(content: "list[StoredShard]") -> None:
         )
 
 
-def _service(zone: str, address: str | None) -> "Service":
+def _service(zone: str, address: str | None) -> Service:
     from presence_actors.actors.server_control import ServerControl
 
     folder = state_folder_of(zone)
@@ -216,7 +220,9 @@ def _service(zone: str, address: str | None) -> "Service":
 
 
 def remove_machine(
-    machine: Annotated[str, typer.Argument(help="Its address, as `presence status` names it.")],
+    machine: Annotated[
+        str, typer.Argument(description="Its address, as `presence status` names it.")
+    ],
     *,
     zone: Zone = "a",
     address: Address = None,

@@ -4,8 +4,6 @@ A part reads the time from here, and adds its effects here. Only plain data stru
 from outside an event, take the time as an argument.
 """
 
-from __future__ import annotations
-
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.gateway.scheduler import Scheduler

@@ -1,7 +1,5 @@
 """The figures of a gateway that only metrics read."""
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.ids import ZoneId

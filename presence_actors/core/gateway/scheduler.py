@@ -11,10 +11,8 @@ and must then visit them all again. It counts work, since the simulator could no
 milliseconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from presence_actors.core import limits
 from presence_actors.core.instants import Instant
@@ -22,7 +20,6 @@ from presence_actors.core.shared.lease import NEVER, StallGuard, Timer
 
 __all__ = ["Scheduler", "Sweeps"]
 
-Item = TypeVar("Item")
 _SLICES_PER_TICK: Final = 8
 
 
@@ -76,14 +73,14 @@ class Sweeps:
         #: Whether a sweep is unfinished.
         self.is_due = False
 
-    def add(self, key: Hashable, items: Iterable[Item], visit: Callable[[Item], int]) -> None:
+    def add[Item](self, key: Hashable, items: Iterable[Item], visit: Callable[[Item], int]) -> None:
         """Queue a sweep, unless one with this key waits. `visit` returns the work that it did."""
         if key not in self._waiting:
             self._waiting[key] = self._steps(items, visit)
             self.is_due = True
             self.timer.wake()
 
-    def _steps(self, items: Iterable[Item], visit: Callable[[Item], int]) -> Iterator[int]:
+    def _steps[Item](self, items: Iterable[Item], visit: Callable[[Item], int]) -> Iterator[int]:
         for item in list(items):
             yield visit(item)
 

@@ -1,7 +1,5 @@
 """The context of a gateway, with the tables that its clients and its HTTP API both work on."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from presence_actors.config import AbuseLimits, Knobs

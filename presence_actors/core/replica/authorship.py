@@ -13,8 +13,6 @@ when it is repeated, since the replica has those rows by then.
 A row from another zone must also decode. Otherwise every process that read it would fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -307,6 +305,6 @@ def is_readable(which: int, row: Row) -> bool:
             ends_at(row)
         else:
             _RECORDS[row.key[2]](row.value)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return False
     return True

@@ -15,8 +15,6 @@ delta asks only if it reaches the end of the log, so the peer that has merged it
 Any number of answers share one sync, and so a slow disk gets larger batches.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What all parts of one replica share: its identity, its store, the time, and its effects."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from presence_actors.config import Knobs

@@ -4,8 +4,6 @@ The comparison is against the writes that the old zone had at one moment. Otherw
 keeps changing would always be ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -11,8 +11,6 @@ If a staying replica fails, this one serves again. If it writes again, it needs 
 `membership_of` derives from the zones' layouts which replicas leave, rest and stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -14,8 +14,6 @@ other saves, so purges take at most a twentieth of the time. A shard that has mo
 deleted and purged too, since no later marker would reach its records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -13,8 +13,6 @@ waits here is only a key. When its turn comes, its replica decides what to post,
   than the receiver gets while it is well.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Callable

@@ -6,8 +6,6 @@ would then fire them early. So each file counts the replicas that were running a
 newest file's count must be met.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from presence_actors.config import Knobs

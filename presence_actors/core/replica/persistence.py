@@ -6,8 +6,6 @@ its records on. A replica that is removed from the layout before it was released
 too.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple

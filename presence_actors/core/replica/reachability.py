@@ -5,8 +5,6 @@ second up to date. `Orphans` finds the unreachable nodes, and the entries of los
 incarnations and retired zones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -18,8 +18,6 @@ A claim ends once a replica has served without its keeper for a while. Whatever 
 was missing before the stop too, and is merged if its file returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from presence_actors.core.ids import NodeId, ShardId, incarnation_of, name_of

@@ -7,8 +7,6 @@ A replica records nothing before it is synced, or from a delta that it merges in
 happen when it catches up, and recording would need a Python object for each row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads one slice of a shard's online users or rooms for a gateway's walk (`core.online`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -9,8 +9,6 @@ A *bare* origin has live rows here but no component in the version vector. Its r
 unfinished transfer or were forwarded by a gateway.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
@@ -495,7 +493,7 @@ class ShardStore:
                 result = result_of_batch(self.maps[which], packed.rows, merged, interest())
             if delta.transfer:
                 self._note_bare(which, seen, now)
-        except (BaseNotSeen, KeysUnknown):
+        except BaseNotSeen, KeysUnknown:
             return None
         except CrdtError as error:
             self._refuse(error)

@@ -1,7 +1,5 @@
 """Sets and cancels triggers for gateways. A replica decides, so that no gateway loads a room."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

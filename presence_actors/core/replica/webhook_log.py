@@ -1,7 +1,5 @@
 """Keeps the latest webhooks of a worker with the app's answers, for consoles and explanations."""
 
-from __future__ import annotations
-
 from itertools import chain
 
 from presence_actors.core.attempts import LatestQuestion, Webhook, newest

@@ -12,8 +12,6 @@ Times are the zone's own: each worker adds its monotonic time to the latest that
 wrong clock ends no claim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain, combinations
 from typing import Final

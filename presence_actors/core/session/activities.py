@@ -4,8 +4,6 @@ A gateway limits how often they change, and may make a client wait for 20 s. So 
 their own, which delays no other request and holds only the latest value of each name.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from presence_actors.core.entries import Activities, Meta

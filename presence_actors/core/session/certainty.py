@@ -4,8 +4,6 @@ Statuses, rooms and groups that the application reads are stale at once. Only th
 connection wait, so that a quick reconnect makes nothing blink.
 """
 
-from __future__ import annotations
-
 import enum
 
 from presence_actors.core.instants import Instant

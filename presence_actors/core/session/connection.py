@@ -1,7 +1,5 @@
 """The life of a client's connection: when to dial, how to greet, and when to give it up."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

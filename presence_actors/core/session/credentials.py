@@ -1,7 +1,5 @@
 """Renews a session's token and permits before they expire."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import repeat

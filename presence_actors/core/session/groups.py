@@ -5,12 +5,10 @@ frame has a whole *part*, the counts or one window. A part is certain only if th
 has sent it and is live. As for statuses, `certainty` decides when the application is told of that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -49,8 +47,6 @@ _DONE: Final = Ok(id=0)
 _MIXED: Final = Err(
     code=ErrorCode.BAD_FRAME, message="groups need a request of their own, without rooms or users"
 )
-
-_Part = TypeVar("_Part", bound=GroupCounts | Members)
 
 
 @dataclass(slots=True)
@@ -244,7 +240,7 @@ class Groups:
         return [Say(Sub(id=frame, groups=names, windows=self._groups[names[0]].windows))]
 
 
-def _doubted(part: _Part) -> _Part:
+def _doubted[Part: GroupCounts | Members](part: Part) -> Part:
     return replace(part, certain=False)
 
 

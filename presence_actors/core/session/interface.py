@@ -1,7 +1,5 @@
 """All that a driver exchanges with a `SessionMachine`: its events, its effects and its view."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final, Literal
 

@@ -26,8 +26,6 @@ Rules:
   Messages are not, and so are sent at most once.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from presence_actors.config import Knobs

@@ -5,8 +5,6 @@ connection or sent again. A plain one is answered by the gateway. Throttled ones
 answered at once, and dropped silently without a connection, since a later one replaces them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import count

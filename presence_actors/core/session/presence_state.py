@@ -14,8 +14,6 @@ A new gateway may never have had some of the entries, and so cannot name them as
 that it has not confirmed, in a silence or while a room is starting, are added to the view here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ restatement. The gateway thus receives only the final state, and each request st
 answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Typing, a convention on top of messages: when to announce it, and who is typing in a room."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from presence_actors.core.ids import UserId

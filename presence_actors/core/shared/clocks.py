@@ -15,8 +15,6 @@ corrects a jump of its own clock before it stamps anything. Two machines have no
 seat that starts while the third is away takes the word of one that remembers it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -7,8 +7,6 @@ table changes nothing.
 What the states mean for a watcher is decided by `core.gateway.upstream.health.doubt_of`.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -14,14 +14,11 @@ nodes were unreachable. A subscriber with an outdated mark has missed a change. 
 to a key range of a room, the mark identifies the range, and the cursor is valid for no other.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
 from collections.abc import Collection, Mapping
 from functools import lru_cache
-from typing import TypeAlias
 
 import msgspec
 
@@ -52,7 +49,7 @@ __all__ = [
 ]
 
 #: The origins, the newest stamp of each, and per vector its shards and (index, offset) pairs.
-_Plain: TypeAlias = tuple[list[bytes], list[int], list[tuple[list[int], list[tuple[int, int]]]]]
+type _Plain = tuple[list[bytes], list[int], list[tuple[list[int], list[tuple[int, int]]]]]
 _DECODER = msgspec.msgpack.Decoder(_Plain)
 _ENCODER = msgspec.msgpack.Encoder()
 _CHARACTERS_MAX = 64 * 1024
@@ -147,7 +144,7 @@ def read_cursor(cursor: str | None, keys: KeyRange | None = None) -> dict[ShardI
         for shards, ages in encoded:
             seen = {table[index][0]: Stamp(table[index][1] - age) for index, age in ages}
             found.update(dict.fromkeys(map(ShardId, shards), VersionVector(seen)))
-    except (binascii.Error, ValueError, IndexError, msgspec.DecodeError, CrdtError):
+    except binascii.Error, ValueError, IndexError, msgspec.DecodeError, CrdtError:
         return {}
     return found
 

@@ -20,8 +20,6 @@ A half and a majority share a machine, so both cannot hold at once. That needs t
   Nobody outwaits a lease of `FOREVER_MS`, so that needs no votes either.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final

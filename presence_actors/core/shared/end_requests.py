@@ -23,8 +23,6 @@ A message to the holder would need a reliable store of its own to wait out a par
 durable record would never go away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

@@ -8,8 +8,6 @@ One more record has the time at which all members were last declared at once. Th
 difference, so without this record, the repeat of an earlier command could undo it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

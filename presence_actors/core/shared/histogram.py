@@ -1,7 +1,5 @@
 """Counts delays in fixed buckets, for metrics."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -6,13 +6,11 @@ only when that instant is reached. The cost of sorting therefore depends on the 
 their lease time, not on the number of heartbeats.
 """
 
-from __future__ import annotations
-
 import heapq
 import sys
 from collections.abc import Iterable, Sized
 from operator import itemgetter
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BRIEF_STALL_MS
@@ -20,7 +18,6 @@ from presence_actors.core.limits import BRIEF_STALL_MS
 __all__ = ["NEVER", "LeaseTable", "StallGuard", "Timer"]
 
 
-K = TypeVar("K", bound=int | str | tuple[object, ...])
 #: Fewer stale items are not worth rebuilding the heap.
 _STALE_ITEMS = 64
 _AT_ONCE = Instant(-sys.maxsize)
@@ -62,7 +59,7 @@ class Timer:
         return self.at
 
 
-class LeaseTable(Generic[K]):
+class LeaseTable[K: int | str | tuple[object, ...]]:
     """All live leases, by key. A `timer` is told of each expiry that may come first.
 
     >>> table: LeaseTable[str] = LeaseTable()

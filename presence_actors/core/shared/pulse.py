@@ -9,8 +9,6 @@ nodes arrive together. Only the cost depends on that: two nodes need not agree o
 on the pulse.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -7,8 +7,6 @@ A `RateLimiter` limits many users or addresses. `MinuteQuota` applies it to one 
 `AbuseLimits`, and `OverLimit` is the refusal.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final, NamedTuple

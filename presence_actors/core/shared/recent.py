@@ -4,12 +4,10 @@ A flood pushes out only its own kind: first the items of its user, then those of
 the whole store is full, a tenant with more than its share gives way.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -22,7 +20,6 @@ from presence_actors.core.shared.rules import Markers
 
 __all__ = ["Recent", "without_tokens"]
 
-T = TypeVar("T")
 
 #: A JWT or the token of a console, or the start of one.
 _TOKEN: Final = re.compile(r"(?:eyJ[\w-]{8}|console\.\d{10})[\w.-]*", re.ASCII)
@@ -39,20 +36,20 @@ def without_tokens(text: str) -> str:
     return start if start.isascii() else start.encode(errors="replace").decode()
 
 
-class _Kept(NamedTuple, Generic[T]):
+class _Kept[T](NamedTuple):
     item: T
     since: WallMs
     may_name_others: bool
 
 
 @dataclass(slots=True)
-class _Tenant(Generic[T]):
+class _Tenant[T]:
     #: {user: {key: item}}. In both, the one that was added to last comes last.
     users: dict[str, dict[Hashable, _Kept[T]]] = field(default_factory=dict)
     size: int = 0
 
 
-class Recent(Generic[T]):
+class Recent[T]:
     """Items by namespace and user. Call `erase_forgotten` when `markers` has gained one."""
 
     def __init__(self, markers: Markers) -> None:

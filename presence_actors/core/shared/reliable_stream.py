@@ -19,8 +19,6 @@ With a stream for each shard, nearly every change would have its own number, ack
 timer. Gossip uses no such stream, which would retransmit rows that are already out of date.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice

@@ -27,8 +27,6 @@ No gateway repeats what it was told, so an echo prolongs nothing. Times travel a
 wall clock shortens no wait.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from typing import Final, NamedTuple

@@ -1,16 +1,11 @@
 """A queue in which groups take turns, so that one with many items cannot delay the others."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
-from typing import Generic, TypeVar
 
 __all__ = ["RoundRobin"]
 
-Item = TypeVar("Item")
 
-
-class RoundRobin(Generic[Item]):
+class RoundRobin[Item]:
     """Has each item once. Those of one group keep their order.
 
     >>> queue = RoundRobin()

@@ -53,8 +53,6 @@ of a generation, entries have the flag `RETURNED`.
 All rules are stored on disk. A change that the last release cannot skip needs a new file format.
 """
 
-from __future__ import annotations
-
 import heapq
 import sys
 from collections.abc import Iterable

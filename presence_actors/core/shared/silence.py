@@ -1,7 +1,5 @@
 """Tracks whether any server that could hold a session is silent. If so, no `offline` is certain."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from presence_actors.config import Knobs

@@ -9,8 +9,6 @@ A marker does not tell its user (`core.shared.rules`), so a sweep tests every re
 those of forgotten users. Lookups skip these records from the moment the marker arrives.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterator

@@ -21,8 +21,6 @@ depends on no rows, so any shard that has it may post it. An ended trigger leave
 outranks what another replica makes of an older, armed copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import filterfalse

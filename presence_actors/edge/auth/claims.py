@@ -1,7 +1,5 @@
 """Checks the claims of a correctly signed token or permit."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -8,8 +8,6 @@ A start that is given no secret makes a new one. So that a link outlasts that, t
 the digests of the links that still work, and the start signs a *voucher* for each.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import time

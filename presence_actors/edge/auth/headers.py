@@ -7,8 +7,6 @@ page rebound to 127.0.0.1 still sends its own host name. A proxy may send a loop
 client, so the addresses that it reports must be loopback too.
 """
 
-from __future__ import annotations
-
 import functools
 import hmac
 import ipaddress

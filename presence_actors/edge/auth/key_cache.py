@@ -1,7 +1,5 @@
 """Keeps the public keys of a file or an address in memory, and loads them in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -163,7 +161,7 @@ class KeyCache:
         document = await self._fetch(self._source)
         try:
             discovery = msgspec.json.decode(document, type=_Discovery)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             return document
         address, self.issuer = discovery.jwks_uri, discovery.issuer
         schemes = ("https", urlsplit(self._source).scheme)

@@ -3,8 +3,6 @@
 The key's type and label decide the algorithm, and never the token alone (RFC 8725, 3.1).
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Any, Final, NamedTuple

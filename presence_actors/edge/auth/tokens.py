@@ -9,8 +9,6 @@ Without any key the gateway is in *development mode*: ``dev:NAME`` authenticates
 ``dev-server:NAME`` as an app server with every scope. It then serves loopback only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Applies the limits per address, and counts and logs the refusals of all limits of abuse."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

@@ -1,7 +1,5 @@
 """Keeps connections that come, go or have no token yet from crowding out the open ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable

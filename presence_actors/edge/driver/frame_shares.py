@@ -4,8 +4,6 @@ Her quota for a minute may arrive at once, on a thousand sockets. So she gets a 
 and her further frames wait. No ordinary client comes near that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

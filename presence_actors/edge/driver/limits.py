@@ -1,7 +1,5 @@
 """The limits of a gateway's edge. Limits on the content of frames are in `core.limits`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.limits import BAD_FRAMES_MAX, GUEST_LEASE_MS_MIN, UNSENT_BYTES_MAX

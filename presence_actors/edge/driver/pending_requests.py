@@ -1,12 +1,9 @@
 """Requests that wait for the machine's answer: bounded in number and in time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar
 
 from presence_actors.core.effects import Answer, CommandResult, GatewayEffect
 from presence_actors.core.events import GatewayEvent, QueryDropped
@@ -18,8 +15,6 @@ from presence_actors.runtime.host import MachineHost
 __all__ = ["PendingRequests"]
 
 _RETRY_MS = 1_000
-
-Kind = TypeVar("Kind", Answer, CommandResult)
 
 
 class PendingRequests:
@@ -44,7 +39,7 @@ class PendingRequests:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def ask(
+    async def ask[Kind: (Answer, CommandResult)](
         self,
         kind: type[Kind],
         event: Callable[[RequestId], GatewayEvent],

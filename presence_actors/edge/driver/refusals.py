@@ -1,7 +1,5 @@
 """Counts and logs the errors that a gateway sends to its clients, and reports them for consoles."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

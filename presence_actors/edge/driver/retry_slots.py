@@ -11,8 +11,6 @@ A tenant with few refusals does not wait for the slots of one with many. It gets
 client would have if the tenants took turns, whenever that is earlier.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

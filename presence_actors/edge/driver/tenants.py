@@ -7,8 +7,6 @@ would crowd a queue that all share. But invented names must not get a turn each,
 would starve every real tenant.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -5,15 +5,13 @@ errors into JSON. Revocations and permissions are the machine's to check, so eve
 handler asks of the machine carries the caller's identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -86,7 +84,6 @@ _QUESTIONS_MAX: Final = 4
 AskSeats = Callable[[str, bytes], Awaitable[Mapping[NodeName, bytes | None]]]
 #: Asks one worker for a slice of a list, on that list's subject. None stands for no answer.
 AskSlice = Callable[[NodeName, str, bytes], Awaitable[bytes | None]]
-_Body = TypeVar("_Body", bound=msgspec.Struct)
 
 
 class RequestRefused(PresenceError):
@@ -260,7 +257,9 @@ class Call:
         """Return the user that the path names."""
         return user_id(self.request.match_info["user"], what="user")
 
-    async def body(self, kind: type[_Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX) -> _Body:
+    async def body[Body: msgspec.Struct](
+        self, kind: type[Body], bytes_max: int = CLIENT_FRAME_BYTES_MAX
+    ) -> Body:
         """Decode the body. Stop reading as soon as it exceeds the size limit."""
         data = bytearray()
         async with body_in_time():

@@ -5,8 +5,6 @@ that the outcome is uncertain. A repeat that says when the command was first mad
 effect as sending it once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Serves what a console needs beside the lists: its token, refusals, webhooks and the zone."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Allows cross-origin HTTP requests from exactly the origins that may open a socket."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 

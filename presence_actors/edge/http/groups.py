@@ -1,7 +1,5 @@
 """Serves the routes that declare and read groups."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Serves health checks, statistics and explanations to load balancers and operators."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Sequence
 from typing import Annotated, Literal, Protocol

@@ -1,7 +1,5 @@
 """Helps the lists that have the parameter `notable`, which asks for what hints at a mistake."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final

@@ -1,10 +1,8 @@
 """Serves the lists of a namespace's online users and occupied rooms, by walks over replicas."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from unicodedata import normalize
 
 from aiohttp import web
@@ -35,8 +33,6 @@ __all__ = ["ask_slices", "count", "page", "rooms", "walked", "walking"]
 #: Walks under way at one gateway. A node may scan one slice for each in one turn. Beyond: 503.
 _WALKS_MAX: Final = 4
 _RETRY_MS: Final = 1_000
-
-_Slice = TypeVar("_Slice", Slice, RoomSlice, TriggerSlice)
 
 
 async def page(call: Call) -> web.Response:
@@ -113,8 +109,8 @@ async def walking(call: Call, find: FindSources) -> AsyncIterator[Sources]:
         api.walks -= 1
 
 
-async def ask_slices(
-    api: Api, walk: ShardWalk[Any, _Slice], subject: str, kind: type[_Slice]
+async def ask_slices[S: (Slice, RoomSlice, TriggerSlice)](
+    api: Api, walk: ShardWalk[Any, S], subject: str, kind: type[S]
 ) -> None:
     """Send a walk's questions until it has none."""
     while (asked := walk.question()) is not None:

@@ -1,7 +1,5 @@
 """Builds the OpenAPI document at ``/v1/openapi.json``. Schemas come from the body types."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from importlib.metadata import version
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The client is the project's `js/presence.js` with the modules that it imports, w
 in `page/`. It is served as one file, so that a copy of it, or a proxy for this path, is enough.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

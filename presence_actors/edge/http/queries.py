@@ -4,8 +4,6 @@ A stream is a connection on which the client only receives. Its server-sent even
 the transport, as on a WebSocket, so a slow reader delays no other client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from functools import partial
@@ -305,7 +303,7 @@ async def _finish(response: web.StreamResponse, conn: _EventConn, close_ms: int)
     try:
         async with asyncio.timeout(close_ms / 1_000):
             await response.write_eof()
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         conn.abort()
 
 

@@ -1,7 +1,5 @@
 """Builds JSON responses. Errors have the same codes as on the WebSocket."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

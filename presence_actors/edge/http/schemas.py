@@ -4,8 +4,6 @@ The handlers validate by themselves, with messages that name the remedy.
 `tests/integration/edge/test_openapi.py` checks that they accept what these schemas allow.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from presence_actors.core import limits

@@ -1,7 +1,5 @@
 """Serves the routes that set, cancel and list triggers."""
 
-from __future__ import annotations
-
 import base64
 from typing import Annotated, Final
 

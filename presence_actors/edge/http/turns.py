@@ -8,8 +8,6 @@ A tenant has four such *lanes*: reads and writes, of users and of app servers. O
 could slow the backend down, and polls could keep heartbeats waiting until their sessions end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -6,8 +6,6 @@ to ten bytes, and the payload) is written whole, so it interleaves safely with a
 pong and close frames.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

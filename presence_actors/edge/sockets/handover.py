@@ -7,8 +7,6 @@ Gateways meet at abstract Unix sockets, which end with their process. Any local 
 such a name, so both ends check that the other runs as the same user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

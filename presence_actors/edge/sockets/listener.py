@@ -4,8 +4,6 @@ aiohttp needs a task, streams and timers for each connection, which adds up over
 picows is cheaper, but serves no general HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress
@@ -203,7 +201,7 @@ class Acceptor:
         for _ in range(max(self._per_turn, due, at_least)):
             try:
                 accepted, _address = self._listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # Probably out of descriptors. Without a pause, the accept would be retried at once.

@@ -4,8 +4,6 @@ This module adds fragmented messages, the check of reserved bits, the closing ha
 silent clients, and a delayed close that lets the client read the close frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -8,8 +8,6 @@ A ready gateway shows itself to the others by sharing the UDP port of the same n
 is read. That ends with its process, and needs no file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@
 goes to aiohttp, where `Upgrades.serve` runs the check again and sends the refusal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

@@ -1,7 +1,5 @@
 """The parts of RFC 6455 that both socket libraries share: the upgrade, and the server's frames."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

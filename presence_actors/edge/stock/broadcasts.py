@@ -1,7 +1,5 @@
 """Serves the broadcasts that Supabase clients send over HTTP while they have no socket."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks the version and token of a Phoenix or Supabase client, and creates its dialog."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import ClassVar

@@ -18,8 +18,6 @@ cannot distinguish the two. So a session ends when the connection of its latest 
 its client posts in a new session. Its grace period then starts, as for a lost WebSocket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii
@@ -273,7 +271,7 @@ class LongPoll:
                 frame: str | bytes = line.decode()
             else:
                 frame = base64.b64decode(line, validate=True)
-        except (UnicodeDecodeError, binascii.Error):
+        except UnicodeDecodeError, binascii.Error:
             refused = FrameRefused(ErrorCode.BAD_FRAME, "a line is neither JSON nor base64")
             self._driver.refused(session.connection, refused)
             return

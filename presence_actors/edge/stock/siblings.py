@@ -5,8 +5,6 @@ So a session's token has a *route*, which names its gateway's own port. The rout
 machine. Otherwise a client could have requests sent to any local port.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Mapping
@@ -81,7 +79,7 @@ class Siblings:
                     content_type="application/json",
                     headers=HEADERS,
                 )
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return None
 
     async def close(self) -> None:

@@ -7,8 +7,6 @@ Distrust a run in which the load is busy for almost a core, or as late as the me
 in which deliveries are merged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 import time

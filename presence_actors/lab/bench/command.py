@@ -1,5 +1,7 @@
 """`presence bench`: measures this service beside other presence systems."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import shlex
@@ -7,7 +9,7 @@ from collections.abc import Callable, Iterator
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 import typer
@@ -22,74 +24,94 @@ if TYPE_CHECKING:
     from presence_actors.lab.bench.results import Comparison
     from presence_actors.lab.bench.systems import DaySystem, System
 
-_Plan = TypeVar("_Plan", bound=msgspec.Struct)
 
-_QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; at most 5 minutes.")
+_QUICK: Final = typer.Option(
+    "--quick", description="Fewer clients and short sections; at most 5 minutes."
+)
 _ONLY: Final = typer.Option(
     metavar="SYSTEM",
-    help="Measure only this system, such as ours or node-redis. Can be repeated.",
+    description="Measure only this system, such as ours or node-redis. Can be repeated.",
 )
 _WORKLOAD: Final = typer.Option(
-    help="Measure only this. Default: the day and busy rooms. The capacity is the highest multiple "
+    description="Measure only this. Default: the day and busy rooms. The capacity is the "
+    "highest multiple "
     "of the day's events that one core carries. Messages are measured as with --alternate. Growth "
     "compares clusters whose users and events grow with their nodes."
 )
 _USERS: Final = typer.Option(
-    help="Online users of the day. Default: 5000, or 1000 with --quick. In growth, those of each "
+    description="Online users of the day. Default: 5000, or 1000 with --quick. In growth, "
+    "those of each "
     "node: 600."
 )
 _NODES: Final = typer.Option(
-    min=1,
-    max=8,
-    help="Servers of each system in the day. Default: 2. With 1, ours is presence serve, and "
+    ge=1,
+    le=8,
+    description="Servers of each system in the day. Default: 2. With 1, ours is presence "
+    "serve, and "
     "--together applies. In growth it can be repeated. Default: 1, 2, 4 and 8.",
 )
 _BESIDE: Final = typer.Option(
     metavar="FOLDER",
-    help="Also measure this checkout or virtual environment, of 0.5.0 or later, in growth or the "
+    description="Also measure this checkout or virtual environment, of 0.5.0 or later, in "
+    "growth or the "
     "day; --together applies. This installation shows the spread of equal code. Can be repeated.",
 )
 _TOGETHER: Final = typer.Option(
-    "--together", help="Play only the day, against all systems at once, and kill no server."
+    "--together", description="Play only the day, against all systems at once, and kill no server."
 )
-_FRIENDS: Final = typer.Option(min=1, max=500, help="Friends of each user. Default: 100.")
-_CELEBRITY: Final = typer.Option("--celebrity", help="All watch one user, who changes every 5 s.")
+_FRIENDS: Final = typer.Option(ge=1, le=500, description="Friends of each user. Default: 100.")
+_CELEBRITY: Final = typer.Option(
+    "--celebrity", description="All watch one user, who changes every 5 s."
+)
 _REPEAT: Final = typer.Option(
-    min=1, help="Run the day or growth this many times, and report medians."
+    ge=1, description="Run the day or growth this many times, and report medians."
 )
-_NO_CAPS: Final = typer.Option("--no-caps", help="The day's clients announce no capabilities.")
+_NO_CAPS: Final = typer.Option(
+    "--no-caps", description="The day's clients announce no capabilities."
+)
 _PROFILES: Final = typer.Option(
-    "--profiles", help="The day's users each have a profile and an activity. Needs --only ours."
+    "--profiles",
+    description="The day's users each have a profile and an activity. Needs --only ours.",
 )
 # A longer run would reach the time after which idle users become away.
 _WATCH: Final = typer.Option(
-    min=0,
-    max=180,
+    ge=0,
+    le=180,
     metavar="SECONDS",
-    help="Watch for at least this long after the day's kill. Default: 120, or 0 with --quick.",
+    description="Watch for at least this long after the day's kill. Default: 120, or 0 "
+    "with --quick.",
 )
-_CLIENTS: Final = typer.Option(help="Clients in rooms of 20. Default: 5000, or 2000 with --quick.")
-_RATE: Final = typer.Option(min=1, help="Measure this many changes per second. Can be repeated.")
-_JSON: Final = typer.Option("--json", metavar="FILE", help="Also write all measurements as JSON.")
-_MARKDOWN: Final = typer.Option(metavar="FILE", help="Also write the report as Markdown.")
+_CLIENTS: Final = typer.Option(
+    description="Clients in rooms of 20. Default: 5000, or 2000 with --quick."
+)
+_RATE: Final = typer.Option(
+    ge=1, description="Measure this many changes per second. Can be repeated."
+)
+_JSON: Final = typer.Option(
+    "--json", metavar="FILE", description="Also write all measurements as JSON."
+)
+_MARKDOWN: Final = typer.Option(metavar="FILE", description="Also write the report as Markdown.")
 
 _in_turns: Final = partial(typer.Option, rich_help_panel="Alternating")
 _ALTERNATE: Final = _in_turns(
     "--alternate",
-    help="Keep ours and node-redis running, and let them take turns in rooms with 1000 clients. "
+    description="Keep ours and node-redis running, and let them take turns in rooms with "
+    "1000 clients. "
     "--only then names a part: idle, changes or heartbeats.",
 )
-_RUNS: Final = _in_turns(min=1, help="Report medians of this many runs. Default: 3.")
+_RUNS: Final = _in_turns(ge=1, description="Report medians of this many runs. Default: 3.")
 _SECONDS: Final = _in_turns(
-    min=0.1, max=3_600, help="The length of a section. Default: 10, or 12 in growth."
+    ge=0.1, le=3_600, description="The length of a section. Default: 10, or 12 in growth."
 )
-_HEARTBEATS: Final = _in_turns(min=1, help="Heartbeats per second. Default: 4000.")
+_HEARTBEATS: Final = _in_turns(ge=1, description="Heartbeats per second. Default: 4000.")
 
 _in_growth: Final = partial(typer.Option, rich_help_panel="Growth")
 _ROUTING: Final = _in_growth(
-    help="Measure only random friends, or only tenants with one gateway each. Default: both."
+    description="Measure only random friends, or only tenants with one gateway each. Default: both."
 )
-_PART: Final = _in_growth(help="Measure only simulated or only real clusters. Default: both.")
+_PART: Final = _in_growth(
+    description="Measure only simulated or only real clusters. Default: both."
+)
 
 
 class Routing(StrEnum):
@@ -138,7 +160,7 @@ def bench(  # noqa: PLR0913  # one per option
     watch: Annotated[int | None, _WATCH] = None,
     clients: Annotated[int | None, _CLIENTS] = None,
     rate: Annotated[list[int] | None, _RATE] = None,
-    seed: Annotated[int, typer.Option(help="Determines which clients change.")] = 0,
+    seed: Annotated[int, typer.Option(description="Determines which clients change.")] = 0,
     json_file: Annotated[Path | None, _JSON] = None,
     markdown: Annotated[Path | None, _MARKDOWN] = None,
     alternate: Annotated[bool, _ALTERNATE] = False,
@@ -249,7 +271,7 @@ class _Files(NamedTuple):
                 _write(path, content)
 
 
-def _report(found: "Comparison", files: _Files) -> None:
+def _report(found: Comparison, files: _Files) -> None:
     from presence_actors.lab.bench.report import as_markdown, print_comparison
 
     try:
@@ -262,7 +284,7 @@ def _report(found: "Comparison", files: _Files) -> None:
         raise typer.Exit(1)
 
 
-def _alternate(plan: "Plan", turns: "Turns", files: _Files) -> None:
+def _alternate(plan: Plan, turns: Turns, files: _Files) -> None:
     from presence_actors.lab.bench.alternation import alternate
     from presence_actors.lab.bench.systems import BASELINE, OURS
 
@@ -276,9 +298,9 @@ def _alternate(plan: "Plan", turns: "Turns", files: _Files) -> None:
 
 
 def _without_kill(
-    chosen: "list[System]",
-    others: "list[Installation]",
-    plan: "DayPlan",
+    chosen: list[System],
+    others: list[Installation],
+    plan: DayPlan,
     seed: int,
     files: _Files,
     *,
@@ -302,9 +324,9 @@ def _without_kill(
 
 
 def _growth(
-    chosen: "list[System]",
-    others: "list[Installation]",
-    plan: "GrowthPlan",
+    chosen: list[System],
+    others: list[Installation],
+    plan: GrowthPlan,
     part: Part | None,
     files: _Files,
 ) -> None:
@@ -338,7 +360,7 @@ def _growth(
             )
 
 
-def _installations(paths: list[Path]) -> "list[Installation]":
+def _installations(paths: list[Path]) -> list[Installation]:
     """Return the installations of `--beside`, each with a title of its own."""
     from presence_actors.lab.bench.installations import THIS, find_installation
 
@@ -350,8 +372,8 @@ def _installations(paths: list[Path]) -> "list[Installation]":
 
 
 def _sides(
-    chosen: "list[System]", others: "list[Installation]"
-) -> "tuple[list[Installation], list[DaySystem]]":
+    chosen: list[System], others: list[Installation]
+) -> tuple[list[Installation], list[DaySystem]]:
     """Return the versions of this service that are to run, and the baseline if that is."""
     from presence_actors.lab.bench.installations import THIS
     from presence_actors.lab.bench.systems import BASELINE, NODE_REDIS_DAY, OURS
@@ -370,7 +392,7 @@ def _measuring() -> Iterator[Callable[[str], None]]:
         raise Unavailable(what=str(error), where="") from error
 
 
-def _report_figures(title: str, runs: int, figures: "list[Figure]", files: _Files) -> None:
+def _report_figures(title: str, runs: int, figures: list[Figure], files: _Files) -> None:
     from presence_actors.lab.bench.figures import grid_of, json_of
 
     grid = grid_of(title + (f"; medians of {runs} runs" if runs > 1 else ""), figures)
@@ -387,7 +409,7 @@ def _turns(
     *,
     runs: int | None,
     heartbeats: int | None,
-) -> "Turns":
+) -> Turns:
     from presence_actors.lab.bench.plan import Turns
 
     usual = Turns()
@@ -424,7 +446,7 @@ def _words(**options: object) -> list[str]:
     return [word for name, value in given.items() for word in (f"--{name}", str(value))]
 
 
-def _systems(names: list[str], *, rooms: bool) -> "list[System]":
+def _systems(names: list[str], *, rooms: bool) -> list[System]:
     from presence_actors.lab.bench.systems import DAY_SYSTEMS, SYSTEMS
 
     known = [one.name for one in SYSTEMS] if rooms else [one.name for one in DAY_SYSTEMS]
@@ -437,12 +459,12 @@ def _systems(names: list[str], *, rooms: bool) -> "list[System]":
     return [system for system in SYSTEMS if system.name in (names or known)]
 
 
-def _given(usual: _Plan, **fields: object) -> _Plan:
+def _given[P: msgspec.Struct](usual: P, **fields: object) -> P:
     given = {name: value for name, value in fields.items() if value is not None}
     return msgspec.structs.replace(usual, **given)
 
 
-def _require_users(plan: "DayPlan") -> None:
+def _require_users(plan: DayPlan) -> None:
     _require_whole_rooms("--users", plan.users, plan.room_size)
     if plan.friends >= plan.users * plan.accounts_per_user:
         raise UsageError(f"--friends {plan.friends}: too few accounts", remedy="use more --users")
@@ -457,8 +479,8 @@ def _require_whole_rooms(option: str, count: int, room_size: int) -> None:
 
 
 def _plan(
-    usual: "Plan", *, clients: int | None, rates: list[int], seed: int, seconds: float | None = None
-) -> "Plan":
+    usual: Plan, *, clients: int | None, rates: list[int], seed: int, seconds: float | None = None
+) -> Plan:
     plan = msgspec.structs.replace(
         usual,
         seed=seed,

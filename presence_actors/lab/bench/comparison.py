@@ -1,7 +1,5 @@
 """Measures several systems, one after another, with the same work."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 import time

@@ -10,8 +10,6 @@ server whose pong is late. Each refused attempt costs CPU too, so a slower machi
 return more than in proportion.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -5,8 +5,6 @@ All its processes share that core, and the load has another. Users and heartbeat
 All sessions end with `bye`. A step is short, so it can pass slightly above the rate that lasts.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

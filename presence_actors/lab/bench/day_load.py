@@ -1,7 +1,5 @@
 """Starts a system with the load generator of the day, and commands that generator."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import secrets

@@ -3,8 +3,6 @@
 `raw/day_load/beliefs.cjs` computes the same checksums from the frames that the clients read.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import random

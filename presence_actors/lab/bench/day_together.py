@@ -3,8 +3,6 @@
 No server is killed, because the storms of the systems would take the cores from each other.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A measured figure with its baseline and target, and its forms as a table and as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 from statistics import median

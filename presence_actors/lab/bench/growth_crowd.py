@@ -1,7 +1,5 @@
 """The users of one cluster in the benchmark of growth, whether that is simulated or real."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -15,8 +15,6 @@ The limits of this method:
 - The CPU of an event or connect is without that of the idle cluster, and of Ray's own processes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
@@ -25,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -43,7 +41,6 @@ from presence_actors.lab.bench.systems import DaySystem, Running, running_instal
 
 __all__ = ["measure_growth", "slowed"]
 
-_T = TypeVar("_T")
 
 #: The settings that decide what a batch holds, and the timeouts that must outlast them.
 _STRETCHED: Final = (
@@ -142,11 +139,11 @@ def _compare(
         ]
 
 
-def _begun(
-    manager: contextlib.AbstractContextManager[_T],
+def _begun[T](
+    manager: contextlib.AbstractContextManager[T],
     pool: ThreadPoolExecutor,
     stack: contextlib.ExitStack,
-) -> Future[_T]:
+) -> Future[T]:
     """Enter a context in the background, since a slowed cluster mostly waits while it starts."""
     entering = pool.submit(stack.enter_context(contextlib.ExitStack()).enter_context, manager)
     stack.callback(wait, [entering])

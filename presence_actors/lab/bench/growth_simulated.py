@@ -7,8 +7,6 @@ capacity is its nodes, divided by its CPU time for an event.
 Each cluster has a process of its own, and all take short turns, so that drift slows them alike.
 """
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator, Sequence

@@ -5,15 +5,13 @@ folder, and only what release 0.5.0 has. Its commands are those of `raw/day_load
 virtual time.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -37,7 +35,6 @@ from presence_actors.wire.native import NativeAdapter, decode_client, decode_ser
 
 __all__ = ["Commands"]
 
-_T = TypeVar("_T")
 
 _START_MS: Final = 4_000
 #: Until all that an event causes has arrived.
@@ -62,7 +59,7 @@ class _Cluster(World):
         self._encode = NativeAdapter().encode
         super().__init__(config)
 
-    def bill(self, seat: NodeName, work: Callable[..., _T], *arguments: object) -> _T:
+    def bill[T](self, seat: NodeName, work: Callable[..., T], *arguments: object) -> T:
         began = time.thread_time_ns()
         result = work(*arguments)
         spent_ns = time.thread_time_ns() - began

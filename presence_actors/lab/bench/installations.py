@@ -1,7 +1,5 @@
 """Runs the code of this installation, or of another one, such as an earlier commit."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Measures the CPU time and the memory of processes, and describes the machine of a run."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math
@@ -15,7 +13,7 @@ import urllib.request
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import psutil
@@ -42,7 +40,6 @@ __all__ = [
 
 _LIBC: Final = ctypes.CDLL(None)
 _SCRAPE_S: Final = 60.0
-_T = TypeVar("_T")
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -187,7 +184,7 @@ class BatchWaits:
 OTHER_SHARE_MAX: Final = 0.1
 
 
-def in_turn(run: int, systems: Iterable[_T]) -> list[_T]:
+def in_turn[T](run: int, systems: Iterable[T]) -> list[T]:
     """Reverse the order in every other run. Otherwise a drifting machine would favour one system.
 
     >>> in_turn(0, "ab"), in_turn(1, "ab")

@@ -1,7 +1,5 @@
 """The work that `presence bench` gives to every system."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

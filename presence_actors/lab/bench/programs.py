@@ -1,7 +1,5 @@
 """Builds the C and Node.js programs of `raw/`, and runs programs that cannot outlive a run."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Turns a comparison into tables and lists, for a terminal or as Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final

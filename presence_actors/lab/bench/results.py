@@ -1,7 +1,5 @@
 """The results of `presence bench`, whose fields are the keys of its JSON, and its failures."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Sequence

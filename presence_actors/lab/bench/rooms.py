@@ -5,8 +5,6 @@ the CPU per change or delivery. That per heartbeat is what exceeds the CPU witho
 is without the kernel's buffers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import tempfile

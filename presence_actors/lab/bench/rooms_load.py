@@ -5,8 +5,6 @@ stall cannot hide by delaying it. A change that arrives only with its client's n
 delivered then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import math

@@ -1,5 +1,7 @@
 """`presence plan`: sizes a cluster from measured costs."""
 
+from __future__ import annotations
+
 import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -22,7 +24,7 @@ _COSTS_BYTES_MAX: Final = 1_000_000
 
 
 def _option(metavar: str, text: str, panel: str) -> object:
-    return typer.Option(metavar=metavar, help=text, rich_help_panel=panel)
+    return typer.Option(metavar=metavar, description=text, rich_help_panel=panel)
 
 
 _LOAD: Final = "Workload"
@@ -189,7 +191,7 @@ def _rate(name: str, text: str, *, most: int) -> float:
     return rate
 
 
-def _read_costs(path: Path | None) -> "Costs":
+def _read_costs(path: Path | None) -> Costs:
     from importlib import resources
 
     from presence_actors.lab.capacity.model import FILE_NAME, decode_costs

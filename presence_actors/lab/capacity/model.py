@@ -5,8 +5,6 @@ architecture and hold on any machine. Clients, or their homes, are spread over a
 random, and events arrive independently of each other.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

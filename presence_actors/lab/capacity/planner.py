@@ -1,7 +1,5 @@
 """Finds the smallest cluster that carries a workload, and the resource that decides its size."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """The answer of `presence plan`, as data and in words. The fields are the keys of its JSON."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator

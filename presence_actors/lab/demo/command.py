@@ -27,24 +27,27 @@ def register(app: typer.Typer) -> None:
 def demo(  # one for each option
     *,
     duration: Annotated[
-        str | None, typer.Option("--for", help="Duration, such as 20s. Default: until Ctrl-C.")
+        str | None,
+        typer.Option("--for", description="Duration, such as 20s. Default: until Ctrl-C."),
     ] = None,
-    people: Annotated[int, typer.Option(min=1, max=PEOPLE_MAX, help="Number of users.")] = 36,
+    people: Annotated[int, typer.Option(ge=1, le=PEOPLE_MAX, description="Number of users.")] = 36,
     port: Annotated[
-        int, typer.Option(help="Port of the first gateway; the others and the page follow.")
+        int, typer.Option(description="Port of the first gateway; the others and the page follow.")
     ] = 4000,
     zones: Annotated[
-        int, typer.Option(min=1, max=_ZONES_MAX, help="Number of clusters that form the service.")
+        int,
+        typer.Option(ge=1, le=_ZONES_MAX, description="Number of clusters that form the service."),
     ] = 2,
     seed: Annotated[
-        int | None, typer.Option(help="The same seed repeats the same actions.")
+        int | None, typer.Option(description="The same seed repeats the same actions.")
     ] = None,
-    table: Annotated[bool, typer.Option(help="Show a live table on a terminal.")] = True,
+    table: Annotated[bool, typer.Option(description="Show a live table on a terminal.")] = True,
     drama: Annotated[
-        bool, typer.Option(help="Cut, heal and kill a node, unless a visitor acts first.")
+        bool, typer.Option(description="Cut, heal and kill a node, unless a visitor acts first.")
     ] = True,
     opens: Annotated[
-        bool, typer.Option("--open/--no-open", help="On a desktop, open the page in a browser.")
+        bool,
+        typer.Option("--open/--no-open", description="On a desktop, open the page in a browser."),
     ] = True,
 ) -> None:
     """Start two zones with simulated users, and a page on which you can cut them apart."""

@@ -3,8 +3,6 @@
 Each device runs its cues in order in its own task, so a slow connect delays no other device.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Shows what each zone's watching client has seen: a table on a terminal, or plain lines."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
@@ -414,7 +412,7 @@ def people_table(scenes: Sequence[Scene], homes: Mapping[str, str], width: int) 
                 (person.last, _KIND_STYLES.get(person.last_kind, "")),
             ]
         )
-    return [Text(_GAP).join(map(_cell_text, row, widths)) for row in rows]
+    return [Text(_GAP).join(map(_cell_text, row, widths, strict=False)) for row in rows]
 
 
 def _status_cell(status: Status | None) -> tuple[str, str]:

@@ -7,8 +7,6 @@ Each device takes a random walk through these states::
                       +-- Show, Choose, Speak, Hop, Drop
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Iterator

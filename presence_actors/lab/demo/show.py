@@ -4,8 +4,6 @@ The display is fed by one ordinary watching client per zone, so it shows what an
 see. Only the header uses the operator's inspections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -210,7 +208,7 @@ class Show:
                 watcher = await watchers.enter_async_context(client)
                 streams.append(await self._begin_to_watch(watcher, scene))
             jobs = [
-                *map(self._watch, self.scenes, streams),
+                *map(self._watch, self.scenes, streams, strict=False),
                 self._crowd.play(cues(self._plan.seed, self._plan.people)),
                 self._draw(),
                 self._poll_zones(),

@@ -4,8 +4,6 @@ These routes belong to the demo's own process, so no gateway has them. They carr
 page gets those from the gateways, like any other client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -56,7 +54,7 @@ class Site:
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             self._socket.bind((_HOST, port))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             self._socket.bind((_HOST, 0))
         self._socket.listen()
         port = self._socket.getsockname()[1]

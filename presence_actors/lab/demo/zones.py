@@ -4,8 +4,6 @@ They are recorded in the usual state folder, so that `presence status`, `cut` an
 from a second terminal. They take the first names that no cluster on this machine uses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import string
 from collections.abc import Callable, Iterator, Mapping, Sequence

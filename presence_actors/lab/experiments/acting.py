@@ -8,13 +8,11 @@ Failure Detectors" (2002): the rate of mistakes, and the time to detect. It leav
 own site, which needs no detector. `measure_app` includes it, since the app there acts too.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from statistics import fmean
-from typing import Final, TypeVar
+from typing import Final
 
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.losses import VANISHES_MS
@@ -24,7 +22,6 @@ from presence_actors.lab.experiments.truth import Period, Span, Truth, View, ove
 __all__ = ["measure_app", "measure_detector", "quantile"]
 
 _HOUR_MS: Final = 3_600_000
-_Number = TypeVar("_Number", int, float)
 
 
 def measure_app(
@@ -133,7 +130,7 @@ def _gone_ms(absence: Period, losses: Sequence[SiteFault]) -> int:
     return lost_ms if has_vanished else absence.start_ms
 
 
-def quantile(ordered: Sequence[_Number], share: float) -> _Number | None:
+def quantile[Number: (int, float)](ordered: Sequence[Number], share: float) -> Number | None:
     """Return the least value that this share of the values does not exceed."""
     return ordered[math.ceil(share * len(ordered)) - 1] if ordered else None
 

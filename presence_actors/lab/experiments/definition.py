@@ -1,7 +1,5 @@
 """Defines the parameters of an experiment, with their defaults and constraints."""
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from pathlib import PurePath

@@ -4,8 +4,6 @@ The named topologies are such lines too. Faults of one link may overlap. A loss 
 combine. A cut hides both, and a later fault an earlier one of its kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -9,8 +9,6 @@ may say at any time that it cannot tell. It may not invent a leave, keep a ghost
 wrong or in doubt once the network is whole. An invented leave with a mark is reported, and allowed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto

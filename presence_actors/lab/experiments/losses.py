@@ -8,8 +8,6 @@ A system may send a device away from its site. No schedule knows where that devi
 asks `Strays` during the run.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence

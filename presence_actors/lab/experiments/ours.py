@@ -3,8 +3,6 @@
 It maps sites to processes and faults to pairs of processes, and reads status frames as beliefs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import product
 from typing import Final

@@ -4,8 +4,6 @@ The file is read once and executed anew for each run. So the recorded hash is th
 ran, and no run sees the variables of another, however the runs are spread over processes.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Finds the adapters of the real systems that an experiment names."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

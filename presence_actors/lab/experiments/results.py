@@ -10,8 +10,6 @@ which leave out a user's leave at a site that had acted wrongly on her. Version 
 version may lack `right_share`, which `read_report` then derives.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable
 from enum import StrEnum

@@ -3,8 +3,6 @@
 Trials are independent and can be pickled, so a caller may run them in any order and process.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -5,13 +5,11 @@ Every strategy and every target plays the same schedule. Times are milliseconds 
 which the initial users are connected and every watcher shows them. Sites and users are numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum, StrEnum
 from random import Random
 from string import ascii_lowercase
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -178,14 +176,11 @@ class Impairment(NamedTuple):
         return self.distribution.draw(self.delay_ms, random) if self.distribution else self.delay_ms
 
 
-_Link = TypeVar("_Link")
-
-
-def impairments(
-    faults: Iterable[SiteFault], links_of: Callable[[SiteFault], Iterable[_Link]]
-) -> dict[_Link, Impairment]:
+def impairments[L](
+    faults: Iterable[SiteFault], links_of: Callable[[SiteFault], Iterable[L]]
+) -> dict[L, Impairment]:
     """Combine faults that hold at once. `links_of` names a fault's links in a driver's terms."""
-    found: dict[_Link, Impairment] = {}
+    found: dict[L, Impairment] = {}
     for fault in faults:
         for link in links_of(fault):
             before = found.get(link, Impairment())

@@ -1,7 +1,5 @@
 """Measures whether devices were served, since a system can avoid mistakes by refusing everybody."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final

@@ -4,8 +4,6 @@ A topology draws nothing, so all seeds of an experiment have the same faults. Th
 ones that are cut off.
 """
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ excerpt into a schedule.
 * Dates without a zone count as written, and cannot be mixed with dates that have one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from bisect import bisect_left

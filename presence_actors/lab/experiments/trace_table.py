@@ -1,7 +1,5 @@
 """Finds the table in an exported file, and the columns of a trace in that table."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -5,15 +5,13 @@ user's formats must leave only one, or the text is refused. General date parsers
 for each text and fill in missing parts, which would silently reorder a trace.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
 from presence_actors.config import parse_duration
@@ -21,7 +19,6 @@ from presence_actors.errors import ConfigError, UsageError
 
 __all__ = ["ELAPSED", "FORMATS", "UNITS_MS", "Time", "Times", "is_time_of_day"]
 
-_T = TypeVar("_T")
 
 _ORDERS: Final = {"dmy": "%d %m %Y", "mdy": "%m %d %Y", "ymd": "%Y %m %d"}
 #: {format: (decimal sign, signs between thousands)}.
@@ -236,7 +233,7 @@ def _fitting(formats: Iterable[str], readings: Iterable[Mapping[str, object]]) -
     return left
 
 
-def _only(readings: Mapping[str, _T], formats: list[str]) -> _T:
+def _only[T](readings: Mapping[str, T], formats: list[str]) -> T:
     fitting = [name for name in formats if name in readings]
     if not fitting:
         reason = f"is written as {' or '.join(readings)}, and the trace as {' or '.join(formats)}"
@@ -273,7 +270,7 @@ def _of_date(day: dt.datetime, found: re.Match[str]) -> Time:
     remedy = "export the times in UTC, or with their offsets"
     try:
         local = (_EPOCH + ms * _MS).replace(tzinfo=ZoneInfo(found["place"]))
-    except (KeyError, ValueError, OSError, OverflowError):
+    except KeyError, ValueError, OSError, OverflowError:
         raise UsageError("has an unknown time zone", remedy=remedy) from None
     if local.utcoffset() != local.replace(fold=1).utcoffset():
         raise UsageError("falls into a change of the clocks", remedy=remedy)

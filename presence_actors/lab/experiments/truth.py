@@ -1,7 +1,5 @@
 """What was true of each user, by the schedule, and what each site showed, by a history."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

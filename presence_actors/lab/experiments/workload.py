@@ -4,8 +4,6 @@ The load is an open loop: actions have fixed times, whatever a strategy does wit
 has a generator of its own, so more users or a longer run leave the earlier actions unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from random import Random
 from typing import Final

@@ -43,22 +43,27 @@ _DIGITS_MAX: Final = 18
 _BAR_COLUMNS: Final = 8
 
 _SCENARIO: Final = typer.Option(
-    help="One kind of fault, `swarm` for all, `promise`, `permissions`, `starts` or `changes`."
+    description="One kind of fault, `swarm` for all, `promise`, `permissions`, `starts` "
+    "or `changes`."
 )
 _NODES: Final = typer.Option(
-    "--nodes/--apart", help="Pair each worker with a gateway in one process. Default: by seed."
+    "--nodes/--apart",
+    description="Pair each worker with a gateway in one process. Default: by seed.",
 )
 _DISKS: Final = typer.Option(
-    "--disks/--no-disks", help="Give workers disks that outlive them. Default: by seed."
+    "--disks/--no-disks", description="Give workers disks that outlive them. Default: by seed."
 )
 _PULSE: Final = typer.Option(
-    "--pulse/--no-pulse", help="Force the pulse of large zones on. Default: by seed."
+    "--pulse/--no-pulse", description="Force the pulse of large zones on. Default: by seed."
 )
 _SPAN: Final = typer.Option(
-    "--for", help="Virtual time of each run; at least 90s. Default: 5m, or 90s for `permissions`."
+    "--for",
+    description="Virtual time of each run; at least 90s. Default: 5m, or 90s for `permissions`.",
 )
-_APP: Final = typer.Option(help="Let an app server send commands. Default: by seed.")
-_GATEWAYS: Final = typer.Option(min=1, max=9, help="Number of gateways per zone; implies --apart.")
+_APP: Final = typer.Option(description="Let an app server send commands. Default: by seed.")
+_GATEWAYS: Final = typer.Option(
+    ge=1, le=9, description="Number of gateways per zone; implies --apart."
+)
 
 _out = console()
 _err = console(stderr=True)
@@ -79,42 +84,52 @@ def register(app: typer.Typer) -> None:
 
 def sim(  # noqa: PLR0913  # each is an option
     *,
-    seeds: Annotated[int, typer.Option(min=1, help="How many seeds to run.")] = 20,
-    first_seed: Annotated[int, typer.Option(min=0, help="The first seed to run.")] = 0,
-    seed: Annotated[int | None, typer.Option(min=0, help="Run only this seed.")] = None,
+    seeds: Annotated[int, typer.Option(ge=1, description="How many seeds to run.")] = 20,
+    first_seed: Annotated[int, typer.Option(ge=0, description="The first seed to run.")] = 0,
+    seed: Annotated[int | None, typer.Option(ge=0, description="Run only this seed.")] = None,
     seeds_from: Annotated[
-        Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
+        Path | None,
+        typer.Option(description="Run the seeds in this file: the first word of each line."),
     ] = None,
     scenario: Annotated[str, _SCENARIO] = "swarm",
     schedule: Annotated[
-        Path | None, typer.Option(help="Check the promise under the faults in this TOML file.")
+        Path | None,
+        typer.Option(description="Check the promise under the faults in this TOML file."),
     ] = None,
-    swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
-    topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
+    swarm: Annotated[
+        bool, typer.Option("--swarm", description="The same as --scenario swarm.")
+    ] = False,
+    topology: Annotated[
+        str | None, typer.Option(description="Use only this partition shape.")
+    ] = None,
     span: Annotated[str | None, _SPAN] = None,
-    trace: Annotated[bool, typer.Option("--trace", help="Print the time line of --seed.")] = False,
+    trace: Annotated[
+        bool, typer.Option("--trace", description="Print the time line of --seed.")
+    ] = False,
     shrink: Annotated[
-        bool, typer.Option("--shrink", help="Minimise a failing run before showing it.")
+        bool, typer.Option("--shrink", description="Minimise a failing run before showing it.")
     ] = False,
     faults: Annotated[
-        str | None, typer.Option(help="Keep only these faults of the plan, such as 0,3.")
+        str | None, typer.Option(description="Keep only these faults of the plan, such as 0,3.")
     ] = None,
-    people: Annotated[int | None, typer.Option(min=1, help="Keep only this many devices.")] = None,
+    people: Annotated[
+        int | None, typer.Option(ge=1, description="Keep only this many devices.")
+    ] = None,
     nodes: Annotated[bool | None, _NODES] = None,
     disks: Annotated[bool | None, _DISKS] = None,
     pulse: Annotated[bool | None, _PULSE] = None,
     gateways: Annotated[int | None, _GATEWAYS] = None,
     hosts: Annotated[
-        int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
+        int | None, typer.Option(ge=1, description="Keep only this many hosts of the plan.")
     ] = None,
     app: Annotated[bool | None, _APP] = None,
-    jobs: Annotated[int, typer.Option(min=1, help="Number of parallel processes.")] = 1,
+    jobs: Annotated[int, typer.Option(ge=1, description="Number of parallel processes.")] = 1,
     file: Annotated[
-        Path | None, typer.Option("--json", help="Write the results to this file as JSON.")
+        Path | None, typer.Option("--json", description="Write the results to this file as JSON.")
     ] = None,
     journal: Annotated[
         Path | None,
-        typer.Option(help="Append each verdict to this file, and skip seeds already in it."),
+        typer.Option(description="Append each verdict to this file, and skip seeds already in it."),
     ] = None,
 ) -> None:
     """Simulate clusters under faults, and check all invariants."""

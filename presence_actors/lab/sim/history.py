@@ -5,8 +5,6 @@ arrived, when and how it left, and when it was connected. An unanswered operatio
 `info`: it may have taken effect.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ verdict. A journal written by different code is refused, because its verdicts do
 code.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from itertools import chain

@@ -8,8 +8,6 @@ A fault that must be undone is a generator, which yields while the fault lasts. 
 end by themselves.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

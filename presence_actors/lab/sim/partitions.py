@@ -3,8 +3,6 @@
 Workers and gateways are drawn alike, because a partition does not depend on what a host runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final

@@ -5,8 +5,6 @@ determine the whole run. Each persona has its own random generator, so removing 
 leaves the rest of the run nearly unchanged. Shrinking depends on that.
 """
 
-from __future__ import annotations
-
 import enum
 from functools import cached_property
 from typing import Final

@@ -7,8 +7,6 @@ Odd seeds run as nodes. Most of these plans partition and disturb whole nodes, a
 seats. No fault comes between the two seats of a node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import product

@@ -1,7 +1,5 @@
 """Plays a scenario step by step, and turns its end into a verdict."""
 
-from __future__ import annotations
-
 import traceback
 from typing import Final
 

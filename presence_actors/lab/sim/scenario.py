@@ -1,7 +1,5 @@
 """Defines what a `Run` plays: a world with a workload, faults and checks."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ run nearly unchanged. A reduction is kept if the run still fails. The result is 
 which maps to a command line that replays the failure, or for the promise a plan, which is a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

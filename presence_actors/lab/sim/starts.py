@@ -9,8 +9,6 @@ grow. After it, folders may be empty or older, short of all that know better. Th
 * Once all machines are back with their folders, every shard opens by itself, with every write.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from functools import partial

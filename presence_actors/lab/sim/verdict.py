@@ -4,8 +4,6 @@ A verdict is `unknown` if faults were planned and none took effect, because such
 nothing.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

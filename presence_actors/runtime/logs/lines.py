@@ -130,7 +130,7 @@ def parse_entries(text: str) -> Iterator[Entry]:
     for found in _ENTRY.finditer(text):
         try:
             yield _from_json(found[0]) if found[0].startswith("{") else _from_text(found[0])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             continue
 
 

@@ -8,8 +8,6 @@ Each broadcast is encoded once: only the `join_ref` at the start of a text frame
 subscribers.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 import msgspec

@@ -4,8 +4,6 @@ A dialog decides what a frame means, and `Channels` carries it out. The result i
 for the client and messages for the machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """Interprets a Phoenix client's URL parameters, token, metas and close codes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Mapping

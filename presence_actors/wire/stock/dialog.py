@@ -7,8 +7,6 @@ of its current incarnation, and every frame with a `ref` gets a reply.
 answers. Each subclass adds its topics, its join and its own pushes.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import ClassVar, Final

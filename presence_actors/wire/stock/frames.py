@@ -21,8 +21,6 @@ A ref is a client's counter and is echoed unchanged. A push to many subscribers 
 only the `join_ref` at the start of the frame differs between them.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Mapping

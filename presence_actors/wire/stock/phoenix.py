@@ -11,8 +11,6 @@ introduced to the machine at its first join, because that join's meta helps to d
 docs/clients/phoenix.md lists what is supported.
 """
 
-from __future__ import annotations
-
 from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Action
 from presence_actors.core.messages import Said

@@ -10,8 +10,6 @@ Blocks give the subscribers of one room different frames. Subscribers therefore 
 its encoded frames, only while they have equal entries.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -278,7 +276,9 @@ class _Room:
 
     def after_snapshot(self, parts: list[Snap]) -> _Step:
         """Return the result of a snapshot, computed once for consecutive recipients."""
-        is_same = len(parts) == len(self._snapshot) and all(map(is_, parts, self._snapshot))
+        is_same = len(parts) == len(self._snapshot) and all(
+            map(is_, parts, self._snapshot, strict=False)
+        )
         if self._snapshot_step is None or not is_same:
             # Reuse equal entries. Otherwise each view would hold its own copy of every meta.
             known = next(iter(self._views.values()), _View({})).published

@@ -19,8 +19,6 @@ A client's presence key is the user of its token. The `key` in its config only i
 on a reconnect (core/gateway/sessions/guest_slots.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import ClassVar, Final, TypeGuard, cast
 

@@ -1,7 +1,5 @@
 """Controls a headless Chromium through the DevTools protocol over one WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Provides a browser, or skips the test."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Controls a headless Firefox through WebDriver BiDi over one WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

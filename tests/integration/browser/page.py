@@ -1,7 +1,5 @@
 """What a test can do with a page in any browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

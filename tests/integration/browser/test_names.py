@@ -1,7 +1,5 @@
 """Long, right-to-left and emoji texts of users on the page, in a real browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import AsyncExitStack

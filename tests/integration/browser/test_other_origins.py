@@ -1,7 +1,5 @@
 """A page of another origin that reads over HTTP, in a real browser."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The console's view of rooms in a real browser, during a real partition between two zones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The console and the JavaScript client in a real browser, behind the documented nginx."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

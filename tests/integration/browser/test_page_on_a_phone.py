@@ -1,7 +1,5 @@
 """The console on a narrow screen, while its own gateway dies."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """The console with a user's token, on a server that has a key and a webhook."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

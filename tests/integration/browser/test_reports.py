@@ -1,7 +1,5 @@
 """The pages of experiments in a real browser, on a desk and on a phone."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds `js/test/vite-app` from the npm package, and serves it behind a delayed network."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

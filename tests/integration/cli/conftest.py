@@ -37,7 +37,7 @@ class Operator:
             check=False,
         )
 
-    def begin(self, *words: str) -> "subprocess.Popen[str]":
+    def begin(self, *words: str) -> subprocess.Popen[str]:
         """Start `presence` with these arguments, without waiting for it to exit."""
         return subprocess.Popen(
             [sys.executable, "-m", "presence_actors.cli", *words],

@@ -23,13 +23,13 @@ def catches_interrupts(process: psutil.Process) -> bool:
     try:
         status = Path(f"/proc/{process.pid}/status").read_text()
         spawned = "spawn_main" in " ".join(process.cmdline())
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return False
     caught = next(line for line in status.splitlines() if line.startswith("SigCgt:"))
     return spawned and bool(int(caught.split()[1], 16) >> (signal.SIGINT - 1) & 1)
 
 
-def wait_for_workers(command: "subprocess.Popen[str]") -> None:
+def wait_for_workers(command: subprocess.Popen[str]) -> None:
     """Wait until both processes that run seeds are starting."""
 
     def are_there() -> bool:

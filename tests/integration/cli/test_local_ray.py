@@ -11,7 +11,7 @@ from presence_actors.actors.local.local_ray import LocalRay
 from presence_actors.errors import Unavailable
 
 
-def start(words: str, **settings: str) -> "subprocess.Popen[bytes]":
+def start(words: str, **settings: str) -> subprocess.Popen[bytes]:
     """Start a shell command in a new session."""
     return subprocess.Popen(
         ["/bin/sh", "-c", words],

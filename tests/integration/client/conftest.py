@@ -4,8 +4,6 @@ Several gateways share one `World`, like the gateways of a cluster. Each records
 it receives. A test can make it refuse requests, stop, close connections or go silent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The client for programs without an event loop, against real gateways in another thread."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

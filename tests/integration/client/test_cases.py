@@ -3,8 +3,6 @@
 The client is whole but for its sockets and its clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

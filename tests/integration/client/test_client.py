@@ -1,14 +1,12 @@
 """The client against gateways on loopback: what an application sees, and what the wire carries."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import pytest
@@ -41,7 +39,6 @@ from tests.unit.core.session.test_machine import ConstantRng
 pytestmark = [pytest.mark.sockets, pytest.mark.usefixtures("play")]
 
 Cluster = Callable[[int], AbstractAsyncContextManager[list[Any]]]
-T = TypeVar("T")
 
 SINCE = WallMs(1_700_000_000_000)
 
@@ -59,7 +56,7 @@ def client_of(gateways: list[Any], user: str = "alice", **options: Any) -> Prese
     )
 
 
-async def next_of(stream: EventStream[Any], kind: type[T]) -> T:
+async def next_of[T](stream: EventStream[Any], kind: type[T]) -> T:
     """Return the next event of the given type."""
     async for event in stream:
         if isinstance(event, kind):

@@ -1,7 +1,5 @@
 """Runs the client examples as their docstrings describe."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

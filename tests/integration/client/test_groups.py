@@ -1,7 +1,5 @@
 """Groups from an application's side, with real gateways and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests client operations that overlap, or that fail halfway."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Tests key ranges from an application's side, with real gateways and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

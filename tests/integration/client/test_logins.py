@@ -1,7 +1,5 @@
 """Changes the login under a client with a token function, against a cluster in this process."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors import Ended, LoggedOut, UsageError, connect

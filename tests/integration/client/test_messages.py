@@ -1,7 +1,5 @@
 """Messages, typing and counts from an application's side, with real gateways and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

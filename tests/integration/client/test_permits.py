@@ -1,7 +1,5 @@
 """Runs the Python clients and raw frames with permits against a cluster in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -5,8 +5,6 @@ token that was not refused, the gateway closes with `BACK`. So each case ends wi
 The JavaScript client's turn is in `tests/integration/node/test_js_package.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

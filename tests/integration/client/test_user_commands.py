@@ -1,7 +1,5 @@
 """`presence watch | set | join | who | token`, run from the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

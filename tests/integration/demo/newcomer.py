@@ -1,7 +1,5 @@
 """Runs the demo, and commands and programs beside it, as a new user does."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

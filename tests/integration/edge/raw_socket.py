@@ -144,7 +144,7 @@ class RawSocket:
                 one = await self.frame()
                 if one.first == FINAL | CLOSE:
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         self.send(frame(FINAL | CLOSE, one.payload[:2]))
         async with asyncio.timeout(STEP_SECONDS):

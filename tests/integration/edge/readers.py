@@ -1,7 +1,5 @@
 """Plain aiohttp clients of a real gateway that can stop reading."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import aiohttp
 import jwt
@@ -59,7 +59,6 @@ SOCKETS: ContextVar[SocketLibrary] = ContextVar("SOCKETS", default=SocketLibrary
 
 Story = Callable[[], Coroutine[Any, Any, None]]
 Play = Callable[[Story], None]
-Kind = TypeVar("Kind")
 
 
 def expired_token(user: str) -> str:
@@ -155,11 +154,11 @@ class ScriptedMachine:
         """Return a minimal inspection."""
         return State(self.ready)
 
-    def told(self, kind: type[Kind]) -> list[Kind]:
+    def told[Kind](self, kind: type[Kind]) -> list[Kind]:
         """Return the recorded events of one type, oldest first."""
         return [event for event in self.events if isinstance(event, kind)]
 
-    async def until(self, kind: type[Kind], count: int = 1) -> Kind:
+    async def until[Kind](self, kind: type[Kind], count: int = 1) -> Kind:
         """Wait for event number `count` of this type, and return it."""
         async with asyncio.timeout(STEP_SECONDS):
             while len(self.told(kind)) < count:

@@ -1,7 +1,5 @@
 """Accepting connections in batches, and pausing when descriptors run out."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

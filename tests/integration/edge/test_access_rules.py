@@ -1,7 +1,5 @@
 """Permissions, permits, blocks and revocations over real HTTP, on a cluster with two gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Gateways behind nginx, with the exact configuration from `docs/production.md`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

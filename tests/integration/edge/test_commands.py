@@ -1,7 +1,5 @@
 """Commands over real HTTP, on a cluster with two gateways and native and Phoenix clients."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

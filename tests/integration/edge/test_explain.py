@@ -1,7 +1,5 @@
 """`GET /v1/explain` and `presence explain`, against real machines and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """On the wire, invisible and blocked users cannot be told from a user who has said goodbye."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Phoenix's long-poll transport: its requests, and when a session ends."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Checks every route, response and schema of the OpenAPI document against the server."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Clients, commands, webhooks and keys, where a proxy is the only way out."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

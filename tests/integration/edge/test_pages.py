@@ -1,7 +1,5 @@
 """Serving and packaging of the JavaScript client."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

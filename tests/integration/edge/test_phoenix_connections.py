@@ -1,7 +1,5 @@
 """Phoenix connections: versions, tokens, delayed refusals, closes, and faulty clients."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

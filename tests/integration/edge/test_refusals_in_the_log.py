@@ -44,11 +44,11 @@ class Visitor:
         async with self.http.ws_connect("/ws", protocols=[SUBPROTOCOL]) as socket:
             await socket.receive()
 
-    def limited(self, **limits: int) -> "Visitor":
+    def limited(self, **limits: int) -> Visitor:
         self.driver.limits = msgspec.structs.replace(self.driver.limits, **limits)
         return self
 
-    def drained(self) -> "Visitor":
+    def drained(self) -> Visitor:
         self.driver.drain("test")
         return self
 

@@ -1,7 +1,5 @@
 """A client that stops reading, at a real gateway."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

@@ -1,7 +1,5 @@
 """Supabase connections: sockets, tokens, broadcasts over HTTP, and cross-origin pages."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

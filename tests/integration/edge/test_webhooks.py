@@ -1,7 +1,5 @@
 """Webhooks over real HTTP, to a receiver on loopback that verifies them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Sequence

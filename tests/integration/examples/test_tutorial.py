@@ -1,7 +1,5 @@
 """Runs each code block of the tutorial, and checks that the app behaves as described."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

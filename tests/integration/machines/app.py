@@ -35,7 +35,7 @@ class App:
         return f"ws://{machine.address}:{4000 + self._zone.servers.index(machine)}"
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator["App"]:
+    async def running(self) -> AsyncIterator[App]:
         runner = web.ServerRunner(web.Server(self._take, access_log=None), shutdown_timeout=1)
         await runner.setup()
         await web.TCPSite(runner, self._zone.outside.address, WEBHOOK_PORT).start()

@@ -9,7 +9,6 @@ import threading
 from collections import Counter
 from collections.abc import Coroutine, Iterator
 from types import SimpleNamespace
-from typing import TypeVar
 
 from presence_actors.backend import AsyncBackend, Prefix
 from presence_actors.client import Event, Interrupted, Status, connect
@@ -17,8 +16,6 @@ from presence_actors.errors import PresenceError, Unavailable
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.sim.promise.judge import SETTLED_MS
 from tests.integration.machines.app import App, eventually
-
-T = TypeVar("T")
 
 CLIENTS, HIDDEN, FRIENDS = 1_000, 50, 10
 #: Users without a client, who have an intent from the start. Every shard has some.
@@ -52,7 +49,7 @@ class Crowd(App):
         self._loop = asyncio.new_event_loop()
 
     @contextlib.contextmanager
-    def present(self) -> Iterator["Crowd"]:
+    def present(self) -> Iterator[Crowd]:
         """Connect all users."""
         files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
@@ -94,7 +91,7 @@ class Crowd(App):
         connected = [one for one in [*self.clients.values()] if one.connected]
         return Counter(one.machine._handshake.gateway for one in connected)
 
-    def _call(self, work: Coroutine[None, None, T]) -> T:
+    def _call[T](self, work: Coroutine[None, None, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def _gather(self, stack: contextlib.AsyncExitStack) -> None:

@@ -16,7 +16,8 @@ from pathlib import Path
 from presence_actors.lab.experiments.real.network import HOME, Network
 from tests.project_files import ROOT, text_of
 
-SYSTEM_PYTHON = "/usr/bin/python3"
+SYSTEM_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+SYSTEM_PYTHON = shutil.which("python3.14", path=SYSTEM_PATH) or "/usr/bin/python3.14"
 
 _MOUNT = """
 for folder in etc home opt var; do
@@ -51,7 +52,9 @@ def download_wheels(folder: Path, source: Path = ROOT) -> None:
     project = tomllib.loads(text_of(source / "pyproject.toml"))
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     needed += ["ray[default]", *project["project"]["optional-dependencies"].get("s3", ())]
-    pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON]
+    # The installer of 0.5.0 takes the system's default, which may be older.
+    python = SYSTEM_PYTHON if source == ROOT else shutil.which("python3", path=SYSTEM_PATH)
+    pip = [sys.executable, "-m", "pip", "--python", python]
     subprocess.run([*pip, "download", "-qq", "-c", listed, *needed], cwd=folder, check=True)
 
 
@@ -93,7 +96,7 @@ class Server(Host):
     """Has the system's programs, and nothing of this project or its environment."""
 
     def __init__(self, network: Network, name: str, wheels: Path) -> None:
-        super().__init__(network, name, PATH="/usr/sbin:/usr/bin:/sbin:/bin")
+        super().__init__(network, name, PATH=SYSTEM_PATH)
         shutil.copytree(wheels, self.machine.disk / "wheels", copy_function=os.link)
         settings = f"[global]\nno-index = yes\nfind-links = {HOME}/wheels"
         self.run("chmod -R a+rX wheels", f"echo '{settings}' >/etc/pip.conf")

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import tomli_w
 
@@ -29,8 +29,6 @@ from presence_actors.storage.record_file import RecordFile
 from tests.integration.machines.crowd import Crowd
 from tests.integration.machines.hosts import SYSTEM_PYTHON, Server, copy_project, steps
 from tests.integration.machines.zone import WEBHOOK_PORT
-
-T = TypeVar("T")
 
 section = partial(steps, "docs/ray.md")
 
@@ -63,7 +61,7 @@ def report(text: str) -> None:
     sys.stdout.flush()
 
 
-def within(seconds: float, poll: Callable[[], T], what: str, *, since: float = 0) -> T:
+def within[T](seconds: float, poll: Callable[[], T], what: str, *, since: float = 0) -> T:
     """Return the first true result of `poll`. Unlike `until`, this keeps to the time given."""
     deadline = (since or time.monotonic()) + seconds
     while not (found := poll()):
@@ -83,7 +81,7 @@ def install_ray(folder: Path, wheels: Path) -> Path:
 class Actor(NamedTuple):
     """A live actor of the service, as Ray's state API shows it."""
 
-    host: "RayHost"
+    host: RayHost
     process_id: int
     shown_as: str
 
@@ -270,7 +268,7 @@ class SharedRay:
         """Build the clone anew after some commands in it, and name that wheel in `env.yaml`."""
         self.submit(
             *(f"(cd ../clone; {one})" for one in changes),
-            f"python3 -m pip wheel --quiet --no-deps --wheel-dir {folder} ../clone",
+            f"python3.14 -m pip wheel --quiet --no-deps --wheel-dir {folder} ../clone",
             f"sed -i -E 's|[}}]/(.*/)?presence_actors|}}/{folder}/presence_actors|' env.yaml",
         )
 

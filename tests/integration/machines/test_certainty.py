@@ -159,7 +159,7 @@ def test_nobody_of_a_crowd_is_wronged_and_the_zone_recovers(tmp_path, fault, tak
         async with App(zone).running() as app:
             groups = [users[first : first + 20] for first in range(0, CROWD, 20)]
             for group in groups:
-                await asyncio.gather(*map(app.sign_in, group, 5 * zone.servers))
+                await asyncio.gather(*map(app.sign_in, group, 5 * zone.servers, strict=False))
             await eventually(
                 lambda: len(app.reported("online")) == CROWD, within_s=60, what="all are online"
             )

@@ -159,7 +159,7 @@ def test_s_supply_a_package_with_an_unknown_hash_is_not_installed(tmp_path: Path
 
 
 def test_another_python_gets_an_installation_beside_the_first(tmp_path: Path) -> None:
-    for version in ("3.11", "3.13"):
+    for version in ("3.14", "3.15"):
         assert install(tmp_path, SYSTEM_PYTHON, version).returncode == 0
         assert (tmp_path / "releases/current/.venv/bin/made").read_text().strip() == version
     assert len([*tmp_path.glob("releases/1-*")]) == 2
@@ -167,12 +167,12 @@ def test_another_python_gets_an_installation_beside_the_first(tmp_path: Path) ->
 
 def test_a_release_is_installed_again_only_if_it_does_not_run(tmp_path: Path) -> None:
     programs = tmp_path / "releases/current/.venv/bin"
-    install(tmp_path, SYSTEM_PYTHON, "3.11")
+    install(tmp_path, SYSTEM_PYTHON, "3.14")
     (programs / "kept").touch()
-    install(tmp_path, SYSTEM_PYTHON, "3.11")
+    install(tmp_path, SYSTEM_PYTHON, "3.14")
     assert (programs / "kept").exists()
     (programs / "python").unlink()
-    assert install(tmp_path, SYSTEM_PYTHON, "3.11").returncode == 0
+    assert install(tmp_path, SYSTEM_PYTHON, "3.14").returncode == 0
     assert (programs / "python").exists()
 
 

@@ -77,7 +77,7 @@ async def crowded(zone: Zone, visited: list) -> AsyncIterator[tuple[App, Visitor
     async with App(zone).running() as app:
         for first in range(0, len(USERS), 20):
             group = USERS[first : first + 20]
-            await asyncio.gather(*map(app.sign_in, group, 5 * zone.servers))
+            await asyncio.gather(*map(app.sign_in, group, 5 * zone.servers, strict=False))
             await asyncio.gather(
                 *(app.befriend(one, ["nobody", USERS[first - 1]]) for one in group)
             )

@@ -62,7 +62,7 @@ def heals(zone: Zone, sick: list[Machine], fault: Callable[[Audience], None]) ->
                     while watch.statuses[user].status != "online":  # noqa: ASYNC110
                         await asyncio.sleep(0.05)
                     logins[at] = True
-        except (TimeoutError, Unavailable):
+        except TimeoutError, Unavailable:
             logins.setdefault(at, False)
 
     async def keep_logging_in(audience: Audience) -> None:

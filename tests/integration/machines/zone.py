@@ -165,7 +165,7 @@ class Zone:
         return counts["intents"]
 
     @contextlib.contextmanager
-    def user(self, name: str, machine: Machine) -> Iterator["User"]:
+    def user(self, name: str, machine: Machine) -> Iterator[User]:
         """Connect a user to the gateway that belongs on a machine."""
         url = f"ws://{machine.address}:{4000 + self.servers.index(machine)}"
         with contextlib.ExitStack() as stack:

@@ -1,7 +1,5 @@
 """Provides real clusters for stock clients, and skips with a reason where they cannot run."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

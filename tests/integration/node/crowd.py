@@ -1,7 +1,5 @@
 """One client of each kind in one room, half of them at each gateway."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,11 +1,9 @@
 """Stock and native clients of one test, in a namespace of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
@@ -21,7 +19,6 @@ __all__ = ["LOBBY", "PACKAGES", "SUPABASE", "Native", "Party"]
 
 LOBBY = "room:lobby"
 PACKAGES = ("phoenix-1-6", "phoenix-1-7", "phoenix-1-8")
-Guest = TypeVar("Guest", bound=AbstractAsyncContextManager[Any])
 SUPABASE = ("realtime-2-10", "realtime-2-99", "realtime-2-119")
 
 
@@ -117,7 +114,7 @@ class Party:
         urls = self.urls[first:] + self.urls[:first]
         return await self._stack.enter_async_context(Balancer(urls, sockets=sockets))
 
-    async def enter(self, client: Guest) -> Guest:
+    async def enter[Guest: AbstractAsyncContextManager[Any]](self, client: Guest) -> Guest:
         """Enter a client's context, and exit it when the party ends."""
         return await self._stack.enter_async_context(client)
 

@@ -1,7 +1,5 @@
 """Runs stock Python clients in this process, and records the calls of their handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs stock clients in separate processes, and a load balancer in front of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -3,8 +3,6 @@
 All assertions use what each client's own API reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests a misbehaving Phoenix client on a gateway that also serves other clients."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

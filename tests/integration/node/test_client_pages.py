@@ -1,7 +1,5 @@
 """Runs the first example of each JavaScript client's page against `presence serve`, in one room."""
 
-from __future__ import annotations
-
 import re
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the JavaScript client's own tests, and the examples of its manual."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

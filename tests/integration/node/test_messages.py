@@ -1,7 +1,5 @@
 """Messages and typing between a stock Supabase client and both of ours, across two gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

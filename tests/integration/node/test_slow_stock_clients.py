@@ -1,7 +1,5 @@
 """Tests stock clients that stall while their room is busy, and their state after they resume."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Runs stock clients with permits, blocks and revocations against a cluster in this process."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors import connect

@@ -1,7 +1,5 @@
 """Tests the unmodified npm `phoenix` client and its `Presence` against two gateways."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests stock clients that exceed the admission rate: each waits for its socket, and none fails."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

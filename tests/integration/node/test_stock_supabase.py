@@ -1,7 +1,5 @@
 """Tests broadcasts of the unmodified npm `@supabase/realtime-js` across two gateways."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests stock Phoenix clients on both sides of a partition between two zones."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import NamedTuple

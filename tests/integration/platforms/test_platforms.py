@@ -42,8 +42,8 @@ def test_a_failed_lazy_import_shows_its_cause(damage: str, cause: str) -> None:
 @pytest.mark.parametrize(
     ("platform", "has_ray"),
     [
-        *((one, True) for one in ("3.14 linux x86_64", "3.11 linux aarch64", "3.12 darwin arm64")),
-        *((one, False) for one in ("3.15 linux x86_64", "3.12 darwin x86_64", "3.11 linux armv7l")),
+        *((one, True) for one in ("3.14 linux x86_64", "3.14 linux aarch64", "3.14 darwin arm64")),
+        *((one, False) for one in ("3.15 linux x86_64", "3.14 darwin x86_64", "3.14 linux armv7l")),
     ],
 )
 def test_pip_leaves_ray_out_only_where_it_has_no_wheel(platform: str, has_ray: bool) -> None:

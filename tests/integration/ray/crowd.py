@@ -42,7 +42,7 @@ class Crowd:
         self._tasks: list[asyncio.Task] = []
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["Crowd"]:
+    def running(self) -> Iterator[Crowd]:
         thread = threading.Thread(target=self._loop.run_forever)
         thread.start()
         try:

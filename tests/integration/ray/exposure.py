@@ -82,5 +82,5 @@ def _status(port: int, path: str, host: str) -> int | None:
             connection.request("GET", path, headers={"Host": host, "Sec-Fetch-Site": "cross-site"})
             with connection.getresponse() as response:
                 return response.status
-        except (http.client.HTTPException, ConnectionError):
+        except http.client.HTTPException, ConnectionError:
             return None

@@ -1,7 +1,5 @@
 """Runs scenarios on real Ray actors, with real sockets and in real time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

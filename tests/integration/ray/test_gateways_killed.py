@@ -4,8 +4,6 @@ The watchers' events must be consistent and report each change once. `simulation
 the same in a hundred thousand trials; this test uses real processes, sockets and SIGKILL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 from collections.abc import Awaitable, Callable, Iterator
@@ -247,7 +245,7 @@ def _is_ready(port: int) -> bool:
     try:
         connection.request("GET", "/readyz")
         return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

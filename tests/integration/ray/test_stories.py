@@ -1,7 +1,5 @@
 """Runs the scenarios of tests/stories on real Ray, with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Webhooks of a real cluster: each change is reported once, even when a worker dies."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

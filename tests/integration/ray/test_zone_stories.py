@@ -1,7 +1,5 @@
 """Runs the two-zone scenarios on two Ray clusters that are connected only by peer links."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

@@ -116,7 +116,7 @@ def test_0_5_keeps_the_trigger_of_a_forgotten_user_for_this_release_to_post(mach
     with machine.serving(old) as (_, backend):
         backend.when_gone("another", user="bob", after_s=3_600)
     with machine.serving(ROOT):
-        until(machine.posted, within_s=10, what="ann's fires")
+        until(lambda: "seat" in machine.posted(), within_s=10, what="ann's fires")
     nobody = {"user": None, "room": None, "left_at": None}
     erased = {"id": "seat", "namespace": "default", "reason": "erased", **nobody}
     assert machine.posted() == {"seat": erased}
@@ -130,7 +130,7 @@ def test_0_5_keeps_a_trigger_for_an_arrival_and_never_takes_it_for_a_leave(machi
     with machine.serving(old, quick) as (url, backend):
         backend.when_gone("gone", user="ann", room="table", after_s=5)
         visit(url, "ann")
-        until(machine.posted, within_s=AFTER_S, what="the old release posts triggers")
+        until(lambda: "gone" in machine.posted(), within_s=AFTER_S, what="the old release posts")
         assert [one.id for one in backend.triggers() if one.id != "gone"] == []
     assert [*machine.posted()] == ["gone"]
     with machine.serving(ROOT, quick) as (url, _), connect(url, "dev:ann") as client:

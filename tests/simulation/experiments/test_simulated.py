@@ -1,7 +1,5 @@
 """Schedules played on our machines in the simulator."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

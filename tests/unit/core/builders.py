@@ -1,7 +1,5 @@
 """Builds ids, times, rows, deltas and maps for the tests of the core."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdt import (

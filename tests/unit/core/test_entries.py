@@ -1,7 +1,5 @@
 """The public ids of entries, and the checksum of a room."""
 
-from __future__ import annotations
-
 from presence_actors.core.entries import checksum_of, entry_ref
 from tests.unit.core.builders import LOBBY
 

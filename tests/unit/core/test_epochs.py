@@ -1,7 +1,5 @@
 """The epochs of entries, and the order of intents."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Node ids and topics."""
 
-from __future__ import annotations
-
 from presence_actors.core.ids import (
     NodeName,
     incarnation_of,

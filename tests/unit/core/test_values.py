@@ -1,7 +1,5 @@
 """Encoding of the value and the status byte of a row."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

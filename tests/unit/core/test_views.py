@@ -1,7 +1,5 @@
 """Read-only views of the machines."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The messages between clients and gateways."""
 
-from __future__ import annotations
-
 import typing
 
 import msgspec

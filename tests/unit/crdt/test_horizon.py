@@ -55,7 +55,7 @@ class Replica:
         """Return the vector without the origins beyond the horizon."""
         return self.liveness.trusted(self.map.vector, instant_ms=now)
 
-    def sync(self, sender: "Replica", now: int) -> None:
+    def sync(self, sender: Replica, now: int) -> None:
         """Fetch missing rows from a peer, with a full resync of origins beyond the horizon."""
         base, new = self.trusted(now), sender.trusted(now)
         rows, _, _ = sender.map.missing(base)

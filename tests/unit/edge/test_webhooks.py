@@ -1,7 +1,5 @@
 """The format and signature of webhook notifications."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

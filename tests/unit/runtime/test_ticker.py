@@ -58,7 +58,7 @@ class VirtualLoop:
 class Relay:
     """A hosted machine that is due after input, and passes its input on when it ticks."""
 
-    def __init__(self, role: Role, process: "Process") -> None:
+    def __init__(self, role: Role, process: Process) -> None:
         self._role, self._process = role, process
         self._routes: list[list[Role]] = []
         self.due: int | None = None

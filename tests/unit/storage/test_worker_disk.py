@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import os
-import re
 import shutil
 import threading
 from pathlib import Path
@@ -363,9 +362,3 @@ def test_no_save_goes_to_a_file_that_has_been_deleted(disk: WorkerDisk) -> None:
     disk.read([])
     disk.path.unlink()
     assert disk.save(Save(CHANGES, is_whole=False, syncs=True)) is not None
-
-
-def test_no_statement_has_a_numbered_placeholder() -> None:
-    """Python 3.12.0 to 3.12.3 mistake them for named ones, and warn."""
-    sources = Path(record_file.__file__).parent.glob("*.py")
-    assert not [path.name for path in sources if re.search(r"\?\d", path.read_text())]

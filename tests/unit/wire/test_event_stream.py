@@ -1,7 +1,5 @@
 """Tests server-sent events by splitting them into lines, as their readers do."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

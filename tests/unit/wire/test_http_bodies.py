@@ -1,7 +1,5 @@
 """Tests the validation of HTTP request bodies and its error messages."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any

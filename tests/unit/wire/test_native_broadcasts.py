@@ -1,7 +1,5 @@
 """The frames `say` and `message` of the native protocol."""
 
-from __future__ import annotations
-
 import msgpack
 import msgspec
 import pytest

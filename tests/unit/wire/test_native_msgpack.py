@@ -153,7 +153,7 @@ def test_both_encodings_are_validated_alike(meta: dict[str, object]) -> None:
     fields = {"type": "set", "topic": "a", "meta": meta}
     try:
         packed: bytes = msgpack.packb(fields)
-    except (OverflowError, UnicodeEncodeError):
+    except OverflowError, UnicodeEncodeError:
         return
     readings = (partial(decode_client, packed), partial(native.decode_client, json.dumps(fields)))
     for read in readings:

@@ -4,8 +4,6 @@ The limits count per *account*, which is `NAMESPACE/USER`. App servers have no a
 that all visitors of an app share has one account for each address.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import Counter, OrderedDict

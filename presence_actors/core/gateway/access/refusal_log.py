@@ -1,7 +1,5 @@
 """Keeps what a gateway has refused lately, for consoles and explanations."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from presence_actors.core.attempts import LatestQuestion, Refusal, newest

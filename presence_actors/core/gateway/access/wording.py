@@ -4,8 +4,6 @@ The usual cause is a name that the app spells in two ways. So the message lists 
 begin most like the refused one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import takewhile
@@ -85,5 +83,7 @@ def _listed(sets: Sequence[Names], wanted: str) -> str:
             index = bisect_left(ordered, wanted)
             window = ordered[max(0, index - _NAMED_MAX - 1) : index + _NAMED_MAX + 1]
             near.update(dict.fromkeys(name + ending for name in window))
-    closest = sorted(near, key=lambda name: -sum(takewhile(bool, map(eq, name, wanted))))
+    closest = sorted(
+        near, key=lambda name: -sum(takewhile(bool, map(eq, name, wanted, strict=False)))
+    )
     return ", ".join(closest[:_NAMED_MAX]) + " and more" * (len(closest) > _NAMED_MAX)

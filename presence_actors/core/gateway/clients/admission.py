@@ -4,8 +4,6 @@ A *guest* is a stock client, which keeps no session id. `sessions.guest_slots` d
 *family* (the device) and a *slot* (the tab). Clients have queued in `edge.driver.admission` before.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

@@ -22,8 +22,6 @@ zones either, since the other replicas do not know which remote one is alive. So
 another zone once for every replica there.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """One connection, and the lease that its heartbeats renew."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import filterfalse
 from typing import Final, NamedTuple, cast

@@ -5,8 +5,6 @@ fixed times and by the groups' names, and a frame has the whole state. So neithe
 order of frames can tell that a hidden user has done anything. Only a doubt waits for no round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ listed in that user's topic, so a leave can go out once that has loaded. Goodbye
 hiding must look like one. Timeouts wait: the client may know that the session has resumed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from crdt import Row

@@ -7,8 +7,6 @@ A client that was sent says so in its next `hello`. If that arrives at another g
 meant, the way does not work for this home, and its clients here count as having none for a while.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from typing import Final

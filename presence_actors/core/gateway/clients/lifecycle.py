@@ -1,7 +1,5 @@
 """Opens and closes client connections, also when a lease or a token expires, and in a drain."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain

@@ -5,8 +5,6 @@ gateway that starts while that shard is closed would serve nobody. With the loan
 other gateways know. If none of them has reached the shard either, tokens keep waiting.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from operator import attrgetter

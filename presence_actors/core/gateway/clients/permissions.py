@@ -1,7 +1,5 @@
 """Takes permits and renewed tokens, and ends what a revocation, an expiry or a marker forbids."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, filterfalse, islice

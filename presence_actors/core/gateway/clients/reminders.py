@@ -6,8 +6,6 @@ credential lasts less than a minute. Each further reminder comes after half of t
 since a renewal may fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

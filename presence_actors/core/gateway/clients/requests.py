@@ -4,8 +4,6 @@ The handler of a frame is `on_` or `_on_` with the frame's name. Those that chan
 here. A new frame needs an arm in `_dispatch`, and one in `_is_allowed`; mypy insists on both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 from typing import Final, assert_never

@@ -8,8 +8,6 @@ A client that may be dormant moves only at the moment of a heartbeat. At any lat
 have opened a dialog, and could not dial.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import Final
 

@@ -17,8 +17,6 @@ The `LAG_*` times may be tuned, with `LAG_MEMORY_MS` above `LAG_MS_MAX`. A backl
 and delay no other client. Clients and dashboards rely on `LagStep` and the names of the counters.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 

@@ -3,8 +3,6 @@
 The subscriptions of a held connection (`watchers`) are paused until it is released.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain
 

@@ -4,8 +4,6 @@ A watcher's blocks are in the watcher's own topic. A connection is *held* until 
 revocations have loaded from synced replicas. A held connection is shown no users and no broadcasts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Reads from a gateway's view of a user whether she is using a device (`core.attention`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from presence_actors.core.attention import Attention

@@ -27,8 +27,6 @@ A repeat is not compared with stamps, although every row has one. A replica stam
 arrives, and again when it moves, so an earlier act could look later and silently cancel a block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reads a gateway's part of the explanation of a user's status (`core.explanation`)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -5,8 +5,6 @@ begins with an empty one, by whose answer this gateway has all that was confirme
 its records have one time, so a slow change undoes no later one. The changes of a group take turns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Executes the commands that hide, revoke and forget, and those for activities."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

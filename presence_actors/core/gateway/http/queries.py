@@ -4,11 +4,8 @@ A query with a cursor may also wait for changes (long polling). It is evaluated 
 of one of its topics, and costs nothing in between.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -44,8 +41,6 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = ["Queries"]
-
-Part = TypeVar("Part", TopicAnswer, StatusFrame)
 
 
 class _BlocksMark(msgspec.Struct):
@@ -246,7 +241,9 @@ class Queries:
             f"after {self._detection_ms} ms; give at least that",
         )
 
-    def _with_last_contact(self, part: Part, view: TopicView) -> Part:
+    def _with_last_contact[Part: (TopicAnswer, StatusFrame)](
+        self, part: Part, view: TopicView
+    ) -> Part:
         """Limit `as_of` to the last contact with a replica, while the shard has none."""
         upstream = self._gateway.upstreams.of(view.topic)
         if upstream.health.is_current:

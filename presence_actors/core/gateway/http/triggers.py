@@ -1,7 +1,5 @@
 """Passes the commands for triggers to the replicas, and their answers back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from presence_actors.core.commands import WhenGone

@@ -1,7 +1,5 @@
 """Tells a walk over the shards (`core.online`) where to ask, and whom to leave out of rooms."""
 
-from __future__ import annotations
-
 from presence_actors.core.commands import FindSources, WalkCommand
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested

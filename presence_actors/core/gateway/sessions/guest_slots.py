@@ -22,8 +22,6 @@ superseded connection would make two tabs displace each other forever. The price
 swap metas, and that one extra device may show for a grace period.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain, count, islice
 from typing import Final

@@ -3,8 +3,6 @@
 The client gets `ok` once the record is saved (`core.replica.confirmations`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,14 +4,12 @@ Ids begin with their start time, so that a gateway at which a client resumes can
 without having received the session's rows. A client can thereby backdate its own `since`.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Mapping
 from types import MappingProxyType
-from typing import Final, Never, TypeVar
+from typing import Final, Never
 from zlib import crc32
 
 from crdt import Key, Origin, Row, Stamp, epoch_resume
@@ -135,7 +133,6 @@ _NO_ORIGIN = Origin("")
 _START_DIGITS = 12
 #: An id from `mint_session`. Clients may choose other forms, which name no user.
 _BOUND_ID = re.compile(r"[0-9a-f]{12}-[0-9a-f]{15}-[0-9a-f]{8}")
-V = TypeVar("V")
 #: A shared, immutable empty mapping for the fields that are empty in most sessions.
 NO_TOPICS: Final[Mapping[Topic, Never]] = MappingProxyType({})
 #: The meta in the user's own topic while a guest has no connection. Clients never see it.
@@ -178,7 +175,7 @@ def _bound(session: str, owner: Identity) -> SessionId:
     return SessionId(f"{head}-{checksum:08x}")
 
 
-def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
+def without[V](mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
     """Return the mapping without `topic`. Usually it is empty, and no copy is made."""
     if topic not in mapping:
         return mapping

@@ -4,8 +4,6 @@ A member is either *shown*, with the status that her watchers get, or *absent*. 
 no details, so a hidden user needs nothing but to be counted among them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection, Sequence
 from operator import itemgetter

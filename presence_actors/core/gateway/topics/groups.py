@@ -5,8 +5,6 @@ their doubts, and replicas know nothing of it but its records. An unused index i
 `interest_linger_ms`. After that, the group costs nothing.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice
 from typing import cast

@@ -11,8 +11,6 @@ its replica confirms that it is in contact with all servers and saves its record
 partition or without a disk does not count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import ceil
 from typing import Final

@@ -5,8 +5,6 @@ time. Following her changes is far cheaper. So a gateway keeps as many unwatched
 watched ones, for up to `horizon_ms`. The others go after `interest_linger_ms`, the oldest first.
 """
 
-from __future__ import annotations
-
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant

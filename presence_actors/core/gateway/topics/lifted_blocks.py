@@ -4,8 +4,6 @@ To him, the user has come no earlier than the block ended, and was not seen befo
 watchers get her true times, so his frames are changed on their way out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The subscribers of one room, by what each of them receives."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 

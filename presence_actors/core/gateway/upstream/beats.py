@@ -4,8 +4,6 @@ Beats go to every worker, attached or not, so that live candidates are known in 
 pulse, a beat waits for its worker's slot, unless the worker is silent or is to relay rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Corrects a gateway's wall clock by the clocks of the workers."""
 
-from __future__ import annotations
-
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.instants import WallMs

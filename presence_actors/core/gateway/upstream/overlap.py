@@ -4,8 +4,6 @@ The old replica forwards them until it learns of the move, and the new one from 
 announcement. Broadcasts have no ids, so of equal ones, as many pass as either replica has sent.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from presence_actors.core.ids import NodeId

@@ -6,8 +6,6 @@ rooms `starting`. Otherwise absent users get a mark instead. Stock clients canno
 that is `starting`, and must not go without the rooms of a zone that otherwise serves.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

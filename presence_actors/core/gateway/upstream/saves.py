@@ -5,8 +5,6 @@ it. The next replica would then confirm what it has never had. So the records st
 verdict, and go to that replica again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ still serves move in waves instead, and the stream goes on for the others. It ma
 and acknowledgements of an earlier attachment, which the gateway ignores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

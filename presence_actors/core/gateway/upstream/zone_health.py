@@ -6,8 +6,6 @@ Any room may lack those, since a new session appears nowhere before its user has
 times out by the news of its user's shard alone, where each resume shows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from presence_actors.core.gateway.context import Context

@@ -10,8 +10,6 @@ then newly requested topics. Small topics overtake the remainder of a large one.
 A worker has one stream to each incarnation of a gateway, for all its shards (`GatewayStreams`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

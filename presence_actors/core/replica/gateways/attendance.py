@@ -13,8 +13,6 @@ Each of three steps has its states, and one function that derives them from the 
    decides the vote.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -12,8 +12,6 @@ counts as dead while the newest beat of another one that is not silent names it,
 beats say that it has a lease again.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

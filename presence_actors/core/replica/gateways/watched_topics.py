@@ -4,8 +4,6 @@ In a large cluster most gateways follow most users. So a topic is stored once, w
 attachment.
 """
 
-from __future__ import annotations
-
 from presence_actors.core.limits import TOPICS_PER_SEGMENT_MAX
 
 __all__ = ["WatchedTopics"]

@@ -21,8 +21,6 @@ needed for convergence. `Gossip` asks for the deltas, and `ShardStore.merge` mer
 peer. docs/internals/replication.md explains promises and the horizon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -19,8 +19,6 @@ only neighbours have a link. Those include the workers of equal rank, so that re
 while the zones have each other's layouts wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final

@@ -8,8 +8,6 @@ A file also notes which users have a session, so that last-seen times survive a 
 incarnation adopts these notes as records.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import compress

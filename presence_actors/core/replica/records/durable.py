@@ -4,8 +4,6 @@
 are to be written are returned unstamped, for `writer`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 

@@ -11,8 +11,6 @@ An erased trigger is still owed, so a nameless one takes its place (`core.shared
 replica writes that itself, and deletes the trigger from its file no sooner than it saves that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Final
 

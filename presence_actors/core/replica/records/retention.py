@@ -11,8 +11,6 @@ expires, so no copy of that version may be left:
   `invisible` could lose to an old copy. The rule above therefore spares these intents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

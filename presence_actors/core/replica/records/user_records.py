@@ -1,7 +1,5 @@
 """Builds the records of the durable map: users' intents, last-seen times and rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import filterfalse
 

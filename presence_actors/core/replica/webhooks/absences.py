@@ -1,7 +1,5 @@
 """Reads from a replica's maps whether a trigger's user is there, or how she left."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ left again by then, the trigger waits for her next arrival. Its acceptance ends 
 An invisible user is never back, except in a room in which she is an ordinary member.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Iterable

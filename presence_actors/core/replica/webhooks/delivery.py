@@ -7,13 +7,11 @@ A failed attempt is retried with backoff, whatever the answer and for however lo
 one delivery, so their number is bounded by that of the users and triggers.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.events import NoticeAnswered
@@ -29,8 +27,6 @@ from presence_actors.core.shared.lease import LeaseTable
 
 __all__ = ["Deliveries", "Delivery", "Stage"]
 
-K = TypeVar("K", bound=tuple[str, ...])
-P = TypeVar("P")
 
 #: Enough to reach the longest backoff.
 _DOUBLINGS_MAX: Final = NOTIFICATION_RETRY_MS_MAX.bit_length()
@@ -52,7 +48,7 @@ class Stage(enum.Enum):
 
 
 @dataclass(slots=True)
-class Delivery(Generic[K, P]):
+class Delivery[K: tuple[str, ...], P]:
     """One webhook, with whatever its owner needs to build the next attempt."""
 
     key: K
@@ -66,7 +62,7 @@ class Delivery(Generic[K, P]):
     failure: str | None = None
 
 
-class Deliveries(Generic[K, P]):
+class Deliveries[K: tuple[str, ...], P]:
     """One replica's webhooks of one kind that are under way or wait, at most one per key."""
 
     def __init__(self, lanes: Lanes, shard: ShardId, kind: Kind) -> None:

@@ -1,7 +1,5 @@
 """Keeps the last `offline` that app servers are owed for a forgotten user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

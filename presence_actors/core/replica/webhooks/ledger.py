@@ -19,8 +19,6 @@ time.
   again without the mark, under the record's own number, which outranks every marked copy.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from itertools import filterfalse

@@ -1,7 +1,5 @@
 """Reads all rows that a map has at one moment, a few in each tick."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

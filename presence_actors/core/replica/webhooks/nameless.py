@@ -4,8 +4,6 @@ Her sessions are ended and her tokens revoked, so such a trigger waits neither f
 for the end of a doubt. Like any other, it stays a record until its webhook is accepted.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from itertools import islice

@@ -12,8 +12,6 @@ A notification reports a new status (online, away, dnd, offline) once it has las
 * A forgotten user gets one last `offline`, and no more until signing up again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final, NamedTuple

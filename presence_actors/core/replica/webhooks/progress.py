@@ -19,8 +19,6 @@ A restore brings no progress at all, and `core.shared.triggers.progress_in_file`
 is worth.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Passes a replica's events to each kind of webhook, and tells them what is in doubt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ takes them through the `State`s, so that any can take over, but only the sender 
 is decided in the moment in which it starts, and its acceptance ends the trigger.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import heapq
@@ -338,7 +336,7 @@ class Triggers:
             keys = chain(keys, self._arrivals_for(question))
         keys = (k for k in keys if k[1:] > after and k[0].startswith(start))
         if any(wanted):
-            keys = (k for k in keys if all(map(_matches, wanted, names_in(k))))
+            keys = (k for k in keys if all(map(_matches, wanted, names_in(k), strict=False)))
         nameless = self._nameless_for(question)
         keys = chain(keys, (key for key in nameless if key[1:] > after))
         taken, news = heapq.nsmallest(SCANNED_ROWS_MAX, keys), self._news()

@@ -1,7 +1,5 @@
 """Reads from a replica's maps what a webhook says about one user."""
 
-from __future__ import annotations
-
 from itertools import filterfalse
 from typing import Final
 

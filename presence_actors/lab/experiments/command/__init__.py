@@ -4,6 +4,8 @@
 shows the results on the terminal.
 """
 
+from __future__ import annotations
+
 import inspect
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -34,7 +36,7 @@ _What = Annotated[
     list[str],
     typer.Argument(
         metavar="WHAT",
-        help="A TOML file, a topology, `custom` with --fault, `all` for every topology, or "
+        description="A TOML file, a topology, `custom` with --fault, `all` for every topology, or "
         "`list` to explain them. With reports: `compare A B`, or `judge A` to judge it again. "
         "A list in place of a value sweeps it, as in --for 30s,60s.",
         show_default=False,
@@ -42,23 +44,27 @@ _What = Annotated[
 ]
 _Out = Annotated[
     Path | None,
-    typer.Option(metavar="DIR", help="Folder for the report. Default: a new one, report-NAME."),
+    typer.Option(
+        metavar="DIR", description="Folder for the report. Default: a new one, report-NAME."
+    ),
 ]
 _Jobs = Annotated[
     int | None,
     typer.Option(
-        min=1,
-        help="Parallel runs, on the simulator or on hosts. Default: 1, and on the simulator "
+        ge=1,
+        description="Parallel runs, on the simulator or on hosts. Default: 1, and on the simulator "
         "one per core for `all` and --repeat.",
     ),
 ]
-_Plots = Annotated[bool, typer.Option(help="Draw the plots, which takes most of a short run.")]
-_Histories = Annotated[bool, typer.Option(help="Keep what each run's watchers showed.")]
+_Plots = Annotated[
+    bool, typer.Option(description="Draw the plots, which takes most of a short run.")
+]
+_Histories = Annotated[bool, typer.Option(description="Keep what each run's watchers showed.")]
 _Knob = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME=TIME",
-        help="Timing setting of the service; repeatable.",
+        description="Timing setting of the service; repeatable.",
         rich_help_panel="Strategies",
     ),
 ]
@@ -72,7 +78,7 @@ def register(app: typer.Typer) -> None:
         experiment(**arguments)
 
     command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS), knob])  # type: ignore[attr-defined]
-    app.command("experiment", help=experiment.__doc__, no_args_is_help=True)(command)
+    app.command("experiment", description=experiment.__doc__, no_args_is_help=True)(command)
 
 
 def _flag(parameter: Parameter) -> inspect.Parameter:
@@ -138,7 +144,7 @@ def _require_no_list(fields: dict[str, Any], command: str) -> None:
         raise UsageError(f"{command} cannot sweep {sweep[0].name}", remedy="give one value")
 
 
-def _run_named(what: list[str], typed: dict[str, Any], output: "Output") -> None:
+def _run_named(what: list[str], typed: dict[str, Any], output: Output) -> None:
     """Run the experiment of a topology or a file. Flags override the file."""
     from presence_actors.lab.experiments.topologies import topology_named
 
@@ -159,7 +165,7 @@ def _run_named(what: list[str], typed: dict[str, Any], output: "Output") -> None
         raise in_file(error, path) from error
 
 
-def _run_fields(name: str, fields: dict[str, Any], output: "Output") -> None:
+def _run_fields(name: str, fields: dict[str, Any], output: Output) -> None:
     from presence_actors.lab.experiments.command import running
 
     if sweep := sweep_of(fields):

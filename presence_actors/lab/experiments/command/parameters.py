@@ -1,7 +1,5 @@
 """The parameters of an experiment: one table for the flags, the file, and the line that repeats."""
 
-from __future__ import annotations
-
 import difflib
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Prints the catalogue, the progress of trials, and the results of experiments."""
 
-from __future__ import annotations
-
 import shutil
 import textwrap
 import time

@@ -1,7 +1,5 @@
 """Runs the trials of experiments with a progress bar, and writes their reports."""
 
-from __future__ import annotations
-
 import gc
 import os
 import shlex

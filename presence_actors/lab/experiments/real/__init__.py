@@ -5,8 +5,6 @@ keeps to the schedule. For our service it acts through `devices`, on `zones` or 
 For any other system it acts through that system's `adapter`.
 """
 
-from __future__ import annotations
-
 import resource
 import tempfile
 from collections.abc import Sequence

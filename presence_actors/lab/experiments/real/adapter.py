@@ -6,8 +6,6 @@ judge would blame the system for its silence. So does one that the schedule asks
 says that it can do. A run in which this host has starved the system of CPU has no result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ It does what the files in `deploy/` do, which an installed package lacks: `ray-n
 `presence-up.service` in a zone of several machines, and `presence.service` in a zone of one.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

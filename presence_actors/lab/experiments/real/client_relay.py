@@ -1,7 +1,5 @@
 """Stands between devices and a gateway, so that a fault can take the devices' network."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final, Self

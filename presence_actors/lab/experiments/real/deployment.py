@@ -1,7 +1,5 @@
 """Runs our service with one node on each machine, and starts it again on those that return."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Sequence

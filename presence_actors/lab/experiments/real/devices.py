@@ -1,7 +1,5 @@
 """The devices and watchers of our own service, for the player."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -4,8 +4,6 @@ A system runs as in production, without injected faults. The devices have a furt
 which no fault affects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Sequence

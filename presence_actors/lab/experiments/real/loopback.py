@@ -1,7 +1,5 @@
 """The testbed of `--on ray`: all sites on loopback, with faults injected into their links."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path

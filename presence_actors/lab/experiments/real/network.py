@@ -136,14 +136,14 @@ class Network:
             for machine in self.machines:
                 stack.callback(machine.power_off)
 
-    def add(self, name: str, environment: Mapping[str, str] | None = None) -> "Machine":
+    def add(self, name: str, environment: Mapping[str, str] | None = None) -> Machine:
         """Power on a new machine. The first has the address 10.0.0.1, the next 10.0.0.2."""
         machine = Machine(self, name, len(self.machines) + 1, environment or {})
         self.machines.append(machine)
         machine.power_on()
         return machine
 
-    def cut(self, side: Iterable["Machine"], other: Iterable["Machine"]) -> None:
+    def cut(self, side: Iterable[Machine], other: Iterable[Machine]) -> None:
         """Silently drop all packets between two groups of running machines, until `heal`."""
         pairs = list(product(side, other))
         self.set_cuts([*self._cuts, *pairs, *((two, one) for one, two in pairs)])
@@ -152,7 +152,7 @@ class Network:
         """End all cuts."""
         self.set_cuts([])
 
-    def set_cuts(self, pairs: Iterable[tuple["Machine", "Machine"]]) -> None:
+    def set_cuts(self, pairs: Iterable[tuple[Machine, Machine]]) -> None:
         """Silently drop the packets of exactly these pairs of a sender and a receiver."""
         before, self._cuts = self._cuts, set(pairs)
         for sender, receiver in before ^ self._cuts:

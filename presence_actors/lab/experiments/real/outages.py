@@ -1,7 +1,5 @@
 """Follows which sites are stopped, and tells when one must be started again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Cuts, loses and delays the packets between machines."""
 
-from __future__ import annotations
-
 import heapq
 import select
 import socket

@@ -5,8 +5,6 @@ the traffic. A failure of the player or of a process ends the run with an error.
 would count its effects against the service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

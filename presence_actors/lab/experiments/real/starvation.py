@@ -1,7 +1,5 @@
 """Notices that this host has too little CPU for a real system, which would make it look wrong."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Runs the zones of a layout, each with a Ray of its own, and reads their counters."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import time
@@ -9,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -31,8 +29,6 @@ _POLL_SECONDS: Final = 0.1
 _LINK_SECONDS: Final = 60.0
 #: Tokens outlast the schedule by this time, which covers the set-up.
 _TOKEN_SPARE_MS: Final = 3_600_000
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,7 +76,7 @@ class Zones:
         """Return a token that every zone accepts until the end of the run."""
         return token_for(name, self._token_key, self._schedule)
 
-    def each(self, call: Callable[[ClusterProcess], _Result]) -> list[_Result]:
+    def each[Result](self, call: Callable[[ClusterProcess], Result]) -> list[Result]:
         """Make a call for all zones at once."""
         with ThreadPoolExecutor(len(self._clusters)) as pool:
             return list(pool.map(call, self._clusters))

@@ -6,8 +6,6 @@ variants of a strategy take shades of its colour. No plot relies on colour alone
 Sizes are in inches. The layout is fixed, since matplotlib's layout engines draw everything twice.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import math

@@ -1,7 +1,5 @@
 """Reads `report.json`, and writes the files of a report."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sized
 from pathlib import Path

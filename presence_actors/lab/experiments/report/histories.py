@@ -1,7 +1,5 @@
 """Writes the history of each run beside its report, and reads it again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Builds HTML. Any string that is not `Html` is escaped."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterable, Mapping, Sequence

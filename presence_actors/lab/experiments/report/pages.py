@@ -1,7 +1,5 @@
 """Writes the pages: the report of one experiment, a comparison, and the overview."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final

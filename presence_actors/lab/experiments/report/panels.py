@@ -1,7 +1,5 @@
 """Draws the kinds of panel that plots are made of: curves, bars and ranges."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -149,7 +147,8 @@ def _fault_looks(report: Report) -> dict[str, dict[str, Any]]:
 def fault_keys(report: Report) -> list[Patch]:
     """Return the legend's keys for the shaded times."""
     looks = _fault_looks(report).items()
-    return [Patch(linewidth=0.4, label=name, **{"edgecolor": TRUTH} | look) for name, look in looks]
+    usual: dict[str, Any] = {"linewidth": 0.4, "edgecolor": TRUTH}
+    return [Patch(label=name, **usual | look) for name, look in looks]
 
 
 def count_axis(axis: Axis) -> None:

@@ -1,7 +1,5 @@
 """Builds the parts that all pages have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Defines the plots of an experiment, of a comparison and of the overview."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, combinations

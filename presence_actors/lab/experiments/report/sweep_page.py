@@ -1,7 +1,5 @@
 """Writes the page, the table and the plot of a sweep."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import quote
 

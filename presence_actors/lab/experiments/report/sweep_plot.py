@@ -1,7 +1,5 @@
 """Plots wrong actions and the wait against the values of a sweep."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial

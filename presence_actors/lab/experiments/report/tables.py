@@ -1,7 +1,5 @@
 """Encodes results as CSV and as Markdown."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

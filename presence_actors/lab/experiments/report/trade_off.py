@@ -3,8 +3,6 @@
 All is drawn on one pair of axes, whose unit is an inch and whose y points down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Puts numbers, findings, faults and parameters into words."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

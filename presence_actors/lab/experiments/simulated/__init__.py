@@ -6,8 +6,6 @@ Equal input gives an equal history in every process. The tests are in
 `tests/simulation/experiments`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs the live users and the watchers of a simulated experiment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

@@ -10,8 +10,6 @@ errors to `tests/simulation/experiments/test_strategies.py`. The new name change
 reports, so increment `REPORT_VERSION`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

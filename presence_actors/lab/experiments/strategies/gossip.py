@@ -12,8 +12,6 @@ The down period follows Phoenix.Tracker. That sends deltas, so this model says n
 traffic.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial

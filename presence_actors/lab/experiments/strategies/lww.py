@@ -13,8 +13,6 @@ The wait for that heartbeat decides the time to agree. Writing again at once wou
 the old site would still show the leave.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """What all models share: virtual time, a network, sessions, and the devices that hold them."""
 
-from __future__ import annotations
-
 import heapq
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -11,7 +9,7 @@ from enum import IntEnum
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -154,11 +152,8 @@ class ModelWorld:
 
 # Reliable delivery, with the timing of our gossip.
 
-Item = TypeVar("Item")
-Note = TypeVar("Note")
 
-
-class Frame(msgspec.Struct, Generic[Item, Note], frozen=True, array_like=True):
+class Frame[Item, Note](msgspec.Struct, frozen=True, array_like=True):
     """The sender's items with numbers above `base` and up to `top`."""
 
     base: int
@@ -175,7 +170,7 @@ class Frame(msgspec.Struct, Generic[Item, Note], frozen=True, array_like=True):
     note: Note
 
 
-class Channel(Generic[Item, Note]):
+class Channel[Item, Note]:
     """One end of a connection.
 
     An end numbers its items, and sends them again from the last acknowledged one when the peer

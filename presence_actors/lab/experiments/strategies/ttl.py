@@ -14,8 +14,6 @@ The store's place matters. In the topology `bridge` it is at one of the two site
 other. At the third, it would see no fault.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Drives a session machine in the simulated world and records its events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Final, Protocol

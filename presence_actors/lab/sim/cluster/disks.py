@@ -6,8 +6,6 @@ cluster does not have go to the first worker of their zone, and those named `WOR
 A write survives the death of its process at once, and a loss of power only once it is synced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random

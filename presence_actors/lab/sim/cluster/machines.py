@@ -6,8 +6,6 @@ keep serving. They end when the machine joins again. A machine that it drains st
 All else is up to the real supervisor.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter
 from collections.abc import Callable, Sequence

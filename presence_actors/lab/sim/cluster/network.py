@@ -12,13 +12,11 @@ Throttle   limits bytes per second; excess frames are queued, or dropped if the 
 =========  =====================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import product
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from crdt import KeyHasher, Origin, PackedRows, Rows, VersionVector
 from presence_actors.core.ids import NodeId, NodeName, name_of
@@ -121,7 +119,6 @@ class Throttle:
 
 
 Impairment = Cut | Clog | Disturbed | Throttle
-_Kind = TypeVar("_Kind", bound=Impairment)
 
 
 class Frame:
@@ -256,7 +253,9 @@ class Network:
 
     # Delivery.
 
-    def _first(self, kind: type[_Kind], sender: NodeName, receiver: NodeName) -> _Kind | None:
+    def _first[Kind: Impairment](
+        self, kind: type[Kind], sender: NodeName, receiver: NodeName
+    ) -> Kind | None:
         for one in self._impaired.get((sender, receiver), ()) if self._impaired else ():
             if isinstance(one, kind):
                 return one

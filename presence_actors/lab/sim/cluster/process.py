@@ -1,7 +1,5 @@
 """Models the incarnations of simulated processes: their clocks, seats and ticks, and zombies."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@
 stands in for Ray.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Models TCP between machines: it loses no frame and keeps their order, until a link breaks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial

@@ -26,8 +26,6 @@ A failure of this scenario names one of these invariants:
 * P6: In the end, every watcher sees and hears exactly what it may.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

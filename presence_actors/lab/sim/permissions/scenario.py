@@ -1,7 +1,5 @@
 """Plays the scenario `permissions`: faults and changing rules, then a calm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -3,8 +3,6 @@
 They talk to the gateway machines directly, so that every frame can be judged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

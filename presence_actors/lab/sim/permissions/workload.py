@@ -3,8 +3,6 @@
 A device draws from its own generator, so a run with fewer devices keeps the actions of the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -7,13 +7,11 @@ a *pool* come and go. A *wide* one has the faults of a small one on eight machin
 all machines of a zone lose power at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 from string import ascii_lowercase
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,7 +29,6 @@ from presence_actors.lab.sim.promise.plans import (
 
 __all__ = ["draw_promise"]
 
-_T = TypeVar("_T")
 
 # Each table is {choice: its weight}. The cost of a run grows with the square of its machines.
 _SMALL_SHAPES: Final = {(1, 2): 2, (1, 3): 5, (1, 4): 3, (2, 2): 1}
@@ -59,7 +56,8 @@ def draw_promise(seed: int) -> RunPlan:
     """Return the plan of a seed."""
     draw = _Draw(seed)
     kinds: dict[Callable[[], None], int] = {draw.small: 12, draw.large: 2, draw.gray: 4}
-    kind = draw.pick(kinds | {partial(draw.small, is_quick=True): 2, draw.pool: 5})
+    kinds |= {partial(draw.small, is_quick=True): 2, draw.pool: 5}
+    kind = draw.pick(kinds)
     for name, other in (("wide", draw.wide), ("blackout", draw.blackout)):
         kind = kind if Random(f"{seed}/{name}").randrange(_RARE_ONE_IN) else other
     kind()
@@ -79,7 +77,7 @@ class _Draw:
         self._lost: set[str] = set()
         self._first_ms = WARM_UP_MS + self._random.randrange(10_000)
 
-    def pick(self, weights: dict[_T, int]) -> _T:
+    def pick[T](self, weights: dict[T, int]) -> T:
         return self._random.choices([*weights], [*weights.values()])[0]
 
     def _one_in(self, count: int) -> bool:

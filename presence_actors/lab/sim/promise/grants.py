@@ -3,8 +3,6 @@
 In every second plan it is slow for a while, just as a crowd of triggers falls due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

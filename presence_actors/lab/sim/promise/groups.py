@@ -1,7 +1,5 @@
 """The watcher of a group in the scenario `promise`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from itertools import count

@@ -6,8 +6,6 @@ machine is named after the worker whose home it is, so site `b` is `a/w1`.
 As a file, a plan is an experiment's TOML with a further table `[promise]`, which experiments skip.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Plays the scenario `promise`, and has its record judged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain

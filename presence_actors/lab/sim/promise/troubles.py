@@ -14,8 +14,6 @@ takes more than half of the machines, and each one on which a replica has lately
 machine whose node has been replaced may have done so, until its loss is certain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import product
 from typing import Final

@@ -1,7 +1,5 @@
 """A backend that writes records, most of all just before a fault, and reads them at the end."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 from typing import Final

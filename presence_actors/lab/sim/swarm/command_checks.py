@@ -1,7 +1,5 @@
 """Checks the features for app servers: kicks, HTTP devices and webhooks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@ The state must then match the ground truth exactly: replicas are equal, every wa
 only the present devices, and no request is pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final

@@ -5,8 +5,6 @@ the system's state. They are None if a change may still be in flight or the outc
 timing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final

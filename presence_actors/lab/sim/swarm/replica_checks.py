@@ -4,8 +4,6 @@ Bounds on memory and traffic are invariants too. Unbounded growth or endless ret
 failures later and elsewhere.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

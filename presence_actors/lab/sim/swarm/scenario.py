@@ -5,8 +5,6 @@ second, a core of processes is healed, the rest stay broken, and users stop acti
 `RunPlan.quiet_ms` the core's state must match the ground truth exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial

@@ -5,8 +5,6 @@ cluster has been calm. The scene maintains `CalmPeriods` by inspecting the netwo
 directly, without relying on the system's own failure detection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

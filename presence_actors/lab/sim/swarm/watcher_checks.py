@@ -6,8 +6,6 @@ present (see `JustifiedLeaves`). The judge of the promise checks the marks durin
 Only the checks of a watcher's local state detect an event that is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

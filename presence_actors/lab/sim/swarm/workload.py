@@ -4,8 +4,6 @@ The actions are also the ground truth for the checkers. Each device increases ``
 with every change, which exposes a reader that goes back in time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

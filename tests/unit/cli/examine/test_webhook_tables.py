@@ -1,7 +1,5 @@
 """What `presence webhooks` shows."""
 
-from __future__ import annotations
-
 from io import StringIO
 
 from rich.console import Console

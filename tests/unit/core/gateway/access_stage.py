@@ -1,7 +1,5 @@
 """A gateway stage with clients that have permissions, and with commands of app servers."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from presence_actors.core.commands import Command

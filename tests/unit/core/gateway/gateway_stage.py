@@ -1,7 +1,5 @@
 """A gateway machine with a manual clock and minimal fake replicas."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Transcripts of one gateway: input from clients and replicas, and its exact effects."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Rows

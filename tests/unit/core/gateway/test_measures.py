@@ -1,7 +1,5 @@
 """The figures that a gateway reports for metrics."""
 
-from __future__ import annotations
-
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
 from presence_actors.core.vocabulary import Set, Unset
 from tests.unit.core.gateway.gateway_stage import Stage

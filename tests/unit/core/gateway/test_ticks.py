@@ -1,7 +1,5 @@
 """What a gateway does at once, and what waits for its next tick."""
 
-from __future__ import annotations
-
 from presence_actors.core.effects import Send
 from presence_actors.core.events import (
     ClientSent,

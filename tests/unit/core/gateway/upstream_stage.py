@@ -1,7 +1,5 @@
 """Drives the upstreams of a gateway, with the test in the role of the workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

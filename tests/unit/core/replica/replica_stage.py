@@ -1,7 +1,5 @@
 """Drives one replica under test. The test plays its peers and gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

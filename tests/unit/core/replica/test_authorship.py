@@ -1,7 +1,5 @@
 """Tests what a worker takes from its gateways and from other zones."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

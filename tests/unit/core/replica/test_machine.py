@@ -1,7 +1,5 @@
 """Tests what one replica stores and sends in response to its gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests a replica with sessions that have moved to another gateway."""
 
-from __future__ import annotations
-
 from crdt import Origin
 from presence_actors.core.values import decode_end
 from tests.unit.core.builders import G0, G1, W0, W1, WALL, entry, stamp

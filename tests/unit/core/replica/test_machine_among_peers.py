@@ -1,7 +1,5 @@
 """Tests a replica among its peers: gossip, readiness, orphans and reachability."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

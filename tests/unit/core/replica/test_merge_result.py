@@ -1,7 +1,5 @@
 """Tests which changes of a merge are extracted for gateways."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crdt import REMOVED, LWWMap, Merged, Origin, PackedRows, Row

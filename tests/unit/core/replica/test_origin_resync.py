@@ -1,7 +1,5 @@
 """Tests a full resync of an origin that arrives in several parts."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crdt import Key, Origin, PackedRows, Row, Rows

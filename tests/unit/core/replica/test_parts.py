@@ -1,7 +1,5 @@
 """Tests large updates that a gateway and a replica exchange in parts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the search for orphaned entries and unreachable nodes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The transitions that a worker derives from merged rows."""
 
-from __future__ import annotations
-
 from crdt import Row
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.messages import DURABLE, PRESENCE

@@ -1,7 +1,5 @@
 """Tests the store of a shard: its maps, its clock, the liveness of origins and the horizon."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

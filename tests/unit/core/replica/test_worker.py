@@ -1,7 +1,5 @@
 """Tests how a worker hosts replicas, routes messages and discovers zones."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

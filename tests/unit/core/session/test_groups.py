@@ -1,7 +1,5 @@
 """Groups in the session machine."""
 
-from __future__ import annotations
-
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session.interface import (

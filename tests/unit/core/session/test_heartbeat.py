@@ -1,7 +1,5 @@
 """When a client sends heartbeats, and whether they request a pong."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

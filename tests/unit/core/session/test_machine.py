@@ -1,7 +1,5 @@
 """Transcripts of the session machine: events, and the exact effects of each."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

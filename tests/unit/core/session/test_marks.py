@@ -1,7 +1,5 @@
 """The mark (`as_of`) of a status: where it comes from, and when the application gets an event."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.client.events import status_of

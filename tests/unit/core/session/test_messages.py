@@ -1,7 +1,5 @@
 """Messages, throttles and typing in the session machine."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from presence_actors.core.grants import Action

@@ -1,7 +1,5 @@
 """Tests how a session shows and renews permits, and what it drops when a permission ends."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from presence_actors.core.grants import Action

@@ -1,7 +1,5 @@
 """A client's local state: only net changes produce events, and the events add up to the state."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

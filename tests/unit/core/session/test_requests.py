@@ -1,7 +1,5 @@
 """Corner cases of requests that the transcripts of whole sessions do not reach."""
 
-from __future__ import annotations
-
 from presence_actors.core.entries import Meta
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs

@@ -1,7 +1,5 @@
 """Tests the encoding of cursors, and when they are stale."""
 
-from __future__ import annotations
-
 import base64
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests the encoding of end requests, and which sessions they match."""
 
-from __future__ import annotations
-
 from presence_actors.core.effects import CloseClient
 from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, UserId

@@ -1,7 +1,5 @@
 """When leases expire, and how a stall postpones that."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests the buffering and order of unsent rows."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

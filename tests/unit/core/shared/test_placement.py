@@ -1,7 +1,5 @@
 """Tests the placement of topics on shards, and of shards on workers."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests which peers each tick of a pulse serves."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

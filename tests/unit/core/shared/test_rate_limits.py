@@ -1,7 +1,5 @@
 """Token buckets: alone, and one for each name."""
 
-from __future__ import annotations
-
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import REQUESTS_PER_SECOND_MAX

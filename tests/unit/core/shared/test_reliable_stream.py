@@ -1,7 +1,5 @@
 """Tests the ordered, exactly-once delivery between the two ends of a stream."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

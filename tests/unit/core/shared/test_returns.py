@@ -1,7 +1,5 @@
 """Each clause of the rule for clients that may return."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs, for_any_client

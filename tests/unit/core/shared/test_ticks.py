@@ -1,7 +1,5 @@
 """Tests how a process spaces its ticks, and when it reads its clients' frames in batches."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """The ring of transitions: its order, its bound in bytes, and the erasure of forgotten users."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

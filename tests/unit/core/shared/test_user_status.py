@@ -1,7 +1,5 @@
 """Tests how entries and durable records fold into a user's status."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Lag, measured as the growth of a client's backlog above its minimum."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Each user watches friends, and changes its status at random. Each pair of nodes 
 rows per second, as in a zone of ten million users. A frame is one write to a link.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass, field

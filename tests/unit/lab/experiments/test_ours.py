@@ -1,7 +1,5 @@
 """The translation between a schedule and our service."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

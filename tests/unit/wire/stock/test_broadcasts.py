@@ -1,7 +1,5 @@
 """Tests the validation and encoding of Supabase broadcasts."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

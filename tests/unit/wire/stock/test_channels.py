@@ -1,7 +1,5 @@
 """Tests the lifecycle and the pending requests of a connection's channels."""
 
-from __future__ import annotations
-
 import json
 
 from presence_actors.core.vocabulary import Err, ErrorCode, Snap, Unlisten, Unset, Unsub

@@ -1,7 +1,5 @@
 """Tests a Phoenix client's params, metas, subprotocol tokens and close codes."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

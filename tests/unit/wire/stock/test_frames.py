@@ -1,7 +1,5 @@
 """Tests the versions and the golden examples of Phoenix Channels frames."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Supabase's Swift, Kotlin and Flutter clients, as models written after reading their sources."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests permits and refusals in the Phoenix and Supabase dialogs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests one Phoenix connection: frames in, frames and machine messages out."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

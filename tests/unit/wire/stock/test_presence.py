@@ -1,7 +1,5 @@
 """Tests the Phoenix view of a room: stable refs, net diffs and safe keys."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

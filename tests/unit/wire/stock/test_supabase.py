@@ -1,7 +1,5 @@
 """One connection of a Supabase client, as transcripts."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

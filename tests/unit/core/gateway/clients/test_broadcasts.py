@@ -1,7 +1,5 @@
 """Delivery, forwarding and limits of broadcasts."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from presence_actors.config import Knobs

@@ -1,7 +1,5 @@
 """A device whose socket answers is not gone, even if its program stands still."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

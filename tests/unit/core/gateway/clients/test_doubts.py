@@ -1,7 +1,5 @@
 """The statuses that a gateway puts in doubt although their rows are reachable."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core import limits

@@ -1,7 +1,5 @@
 """When a draining gateway sends its clients away, and when they reconnect."""
 
-from __future__ import annotations
-
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import ClusterChanged, DrainRequested
 from presence_actors.core.gateway.clients.lifecycle import (

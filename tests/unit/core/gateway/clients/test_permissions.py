@@ -1,7 +1,5 @@
 """Tokens, permits and revocations decide what a client may do, also after it has started."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import CheckAccess, Forget, Kick, Publish, Revoke, RevokeToken

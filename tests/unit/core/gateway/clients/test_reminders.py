@@ -1,7 +1,5 @@
 """A client whose timers may stand still gets frames to renew by, before a credential expires."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

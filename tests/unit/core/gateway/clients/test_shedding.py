@@ -1,7 +1,5 @@
 """Whom a gateway sends away when it has too many clients, and when."""
 
-from __future__ import annotations
-
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import (

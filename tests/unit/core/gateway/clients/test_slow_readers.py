@@ -1,7 +1,5 @@
 """The steps of degraded service for clients that read too slowly."""
 
-from __future__ import annotations
-
 from presence_actors.core.gateway.clients.slow_readers import LagStep, SlowReaderPolicy
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant

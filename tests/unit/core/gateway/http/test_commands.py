@@ -1,7 +1,5 @@
 """What commands write to the replica, and when they are answered."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.core.commands import (

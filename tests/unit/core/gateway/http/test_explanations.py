@@ -1,7 +1,5 @@
 """A gateway's explanation of a status, with its own report and those of other seats."""
 
-from __future__ import annotations
-
 import msgspec
 
 from presence_actors.core.commands import Choose, Explain, Hide, Revoke

@@ -1,7 +1,5 @@
 """Queries are answered as soon as their topics have loaded, and never after their deadline."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Derived session ids, resume numbers, and the choice of a guest's slot."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

@@ -1,7 +1,5 @@
 """Turning intents into records, and tracking their acknowledgements."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Row, Rows

@@ -1,7 +1,5 @@
 """Grace periods, resumes, intents, and conflicts over a gateway's entries."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

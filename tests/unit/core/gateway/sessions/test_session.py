@@ -1,7 +1,5 @@
 """Sessions of one gateway, and their entries as rows."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

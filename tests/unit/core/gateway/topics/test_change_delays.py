@@ -1,7 +1,5 @@
 """Which rows count for the delay from a change to its subscribers."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Origin, Row

@@ -1,7 +1,5 @@
 """The users that a gateway follows although nobody watches them."""
 
-from __future__ import annotations
-
 from presence_actors.core.entries import EntryStatus
 from presence_actors.core.vocabulary import Ping, StatusFrame, Sub, Unsub
 from tests.simulation.short_knobs import HORIZON_KNOBS

@@ -1,7 +1,5 @@
 """A subscriber is sent nothing about the users that are hidden from it."""
 
-from __future__ import annotations
-
 from presence_actors.core.commands import Hide, ReadPrivacy, ShareLastSeen
 from presence_actors.core.effects import Deliver, PassOn
 from presence_actors.core.entries import checksum_of

@@ -1,7 +1,5 @@
 """Filtering frames by a subscriber's range of users."""
 
-from __future__ import annotations
-
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.topics.room_frames import (

@@ -1,7 +1,5 @@
 """A gateway's view of one topic: net diffs, snapshots, resuming, and view quality."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Origin, Row, Stamp, VersionVector

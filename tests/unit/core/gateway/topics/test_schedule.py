@@ -1,7 +1,5 @@
 """When the changes of a topic are published, and the delay after a burst."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Row

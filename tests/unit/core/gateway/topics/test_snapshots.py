@@ -1,7 +1,5 @@
 """The parts of a snapshot are small enough, and add up to the room."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Origin, VersionVector

@@ -1,7 +1,5 @@
 """Event streams, which carry many topics and resume from a single mark."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Origin, Stamp, VersionVector

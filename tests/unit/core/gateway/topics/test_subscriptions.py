@@ -1,7 +1,5 @@
 """First frames, ticks, and the reported quality of views."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """How a gateway reads the verdict of a replica, and which refusals make it wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

@@ -1,7 +1,5 @@
 """One attachment of a gateway: queueing, sending, and requeueing after a failure."""
 
-from __future__ import annotations
-
 from crdt import Origin, Rows, Stamp, VersionVector
 from presence_actors.core.epochs import attachment_of, refuting_epoch
 from presence_actors.core.gateway.upstream.health import doubt_of

@@ -1,7 +1,5 @@
 """A gateway's progress in a shard, when one replica may be behind another."""
 
-from __future__ import annotations
-
 from crdt import Origin, Row, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.gateway.upstream.shard import ShardProgress

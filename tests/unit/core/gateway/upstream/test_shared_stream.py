@@ -1,7 +1,5 @@
 """How the shards of a gateway share one stream to each worker."""
 
-from __future__ import annotations
-
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, ROWS_PER_SEGMENT_MAX
 from presence_actors.core.messages import Attach, BeatAck

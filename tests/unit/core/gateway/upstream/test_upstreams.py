@@ -1,7 +1,5 @@
 """How a gateway chooses replicas, and when it fails over."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

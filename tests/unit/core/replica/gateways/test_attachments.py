@@ -1,7 +1,5 @@
 """Tests the fan-out of changes to attached gateways, and their leases."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Row, VersionVector

@@ -1,7 +1,5 @@
 """Tests which stream of each gateway a worker keeps, and when it sends in it."""
 
-from __future__ import annotations
-
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, name_of
 from presence_actors.core.instants import Instant, Now, WallMs

@@ -1,7 +1,5 @@
 """Tests which gateways a replica counts as silent, as dead and as overdue."""
 
-from __future__ import annotations
-
 import pytest
 
 from presence_actors.config import Knobs

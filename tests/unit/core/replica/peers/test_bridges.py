@@ -1,7 +1,5 @@
 """Tests which replica bridges to another zone, and which gateway reports it relays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crdt import Origin, Row, VersionVector

@@ -1,7 +1,5 @@
 """Tests the timing, recipients and messages of gossip rounds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests the deltas for one peer, and the effect of its answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdt import Key, LWWMap, Origin, PackedRows, VersionVector

@@ -1,7 +1,5 @@
 """Tests a worker's directory of zones, and which workers it dials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import product
 

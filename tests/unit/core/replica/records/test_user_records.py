@@ -1,7 +1,5 @@
 """Tests the records that a replica writes to the durable map."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdt import Rows

@@ -1,7 +1,5 @@
 """Tests the debouncing, numbering and retrying of webhook notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 
