@@ -59,7 +59,7 @@ def with_cluster_options(
     """
     texts = {option.name: option.help for option in OPTIONS} | dict(helps or {})
     options = [replace(option, help=texts[option.name] or "") for option in OPTIONS]
-    own = list(inspect.signature(command).parameters.values())[1:]
+    own = list(inspect.signature(command, eval_str=True).parameters.values())[1:]
     added = [
         _parameter("config", ConfigFile, None),
         *(_flag(option, shows_default=not changes) for option in options),

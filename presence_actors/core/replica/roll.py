@@ -18,7 +18,7 @@ A claim ends once a replica has served without its keeper for a while. Whatever 
 was missing before the stop too, and is merged if its file returns.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from presence_actors.core.ids import NodeId, ShardId, incarnation_of, name_of
 from presence_actors.core.messages import Claim, Custody, FoundFile, Keeper
@@ -97,6 +97,8 @@ class Roll:
             for keeper, synced in file.keepers.items():
                 if keeper not in self._custodies or synced >= self._custodies[keeper].synced:
                     whole.setdefault(keeper, set()).update(file.whole)
+        if self._is_resharded(whole):
+            return set()
         present = {*whole, *(one.keeper for one in self if one.follows in whole)}
         is_witnessed = {
             one.keeper: 2 * sum(map(present.isdisjoint, one.witnesses)) < len(one.witnesses)
@@ -127,6 +129,15 @@ class Roll:
             if not is_met.get(shard, is_witnessed[newest.keeper])
             or unmet_at > ends.get((shards, shard), 0)
         }
+
+    def _is_resharded(self, whole: Mapping[Keeper, set[tuple[int, ShardId]]]) -> bool:
+        """Return whether the keepers' files have all of another number of shards, and no others.
+
+        Only 0.5.0 does that without a word in the roll, when a zone has gone back to it.
+        """
+        held = {key for one in self for key in whole.get(one.keeper, ())}
+        is_all = {count for count, _ in held} == {len(held)}
+        return is_all and all(one.shards != len(held) for one in self)
 
     def _ends(self) -> dict[tuple[int, ShardId], int]:
         """Return for each shard the time up to which its claims have ended."""

@@ -72,7 +72,7 @@ _Knob = Annotated[
 
 def register(app: typer.Typer) -> None:
     """Add this package's command, with a flag for each parameter."""
-    *own, knob, _flags = inspect.signature(experiment).parameters.values()
+    *own, knob, _flags = inspect.signature(experiment, eval_str=True).parameters.values()
 
     def command(**arguments: Any) -> None:  # noqa: ANN401  # by parameter
         experiment(**arguments)

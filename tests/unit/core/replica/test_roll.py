@@ -42,6 +42,14 @@ def test_a_shard_needs_its_newest_file_and_most_machines(roll, found, opens) -> 
         assert bool(Roll(order).lacking(1, files(found))) != opens
 
 
+def test_files_that_were_resharded_without_a_roll_will_do_if_they_have_every_shard() -> None:
+    roll = Roll(TOGETHER)
+    assert not roll.lacking(1, files("xy", shards=3))
+    assert roll.lacking(1, [FoundFile({one: 1}, [(3, 0), (3, 1)]) for one in "xy"])
+    assert roll.lacking(1, files("xy", shards=3, synced=0))
+    assert roll.lacking(1, files("uv", shards=3))
+
+
 def test_an_older_file_is_neither_a_copy_nor_a_witness() -> None:
     roll, older = Roll(TOGETHER), files("x", synced=0)
     assert roll.lacking(1, [*older, *files("z")])
