@@ -55,9 +55,14 @@ window.fetch = async (url, options) => {
 
 
 def answers(url):
-    with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=10):  # noqa: S310
-        return True
-    return False
+    try:
+        urllib.request.urlopen(url, timeout=10).close()  # noqa: S310
+    except HTTPError as refused:
+        refused.close()
+        return False
+    except OSError:
+        return False
+    return True
 
 
 def status_of(url):

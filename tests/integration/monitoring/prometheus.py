@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -67,8 +68,12 @@ def fetch(url: str, token: str | None = None) -> str:
     """Return the body at a URL on loopback."""
     headers = {} if token is None else {"Authorization": f"Bearer {token}"}
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(urllib.request.Request(url, headers=headers), timeout=30) as response:  # noqa: S310
-        return response.read().decode()
+    try:
+        with opener.open(urllib.request.Request(url, headers=headers), timeout=30) as response:  # noqa: S310
+            return response.read().decode()
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        raise
 
 
 class Prometheus:

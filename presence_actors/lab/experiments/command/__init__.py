@@ -74,8 +74,8 @@ def register(app: typer.Typer) -> None:
     """Add this package's command, with a flag for each parameter."""
     *own, knob, _flags = inspect.signature(experiment, eval_str=True).parameters.values()
 
-    def command(**arguments: Any) -> None:  # noqa: ANN401  # by parameter
-        experiment(**arguments)
+    def command(**by_name: Any) -> None:  # noqa: ANN401  # no flag may be called so
+        experiment(**by_name)
 
     command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS), knob])  # type: ignore[attr-defined]
     app.command("experiment", description=experiment.__doc__, no_args_is_help=True)(command)
