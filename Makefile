@@ -30,6 +30,8 @@ SLOW := (slow or node or browser) and not long
 TIER := $(SLOW)
 # Tests here wait for real processes, so they must not run at the low priority of test-virtual.
 REAL_CLOCK := tests/integration
+WITHOUT_RAY := $(addprefix tests/unit/,crdt edge links wire) \
+  $(addprefix tests/integration/,client edge embedded/test_server.py links)
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.
@@ -166,12 +168,12 @@ $(LOWEST)/.installed: requirements-lowest.lock
 	touch $@
 
 test-lowest: $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
-	$(LOWEST)/bin/python -m pytest -n 3 -m "$(QUICK) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
-	  $(addprefix tests/integration/,client edge embedded/test_server.py links) $(ARGS)
+	$(LOWEST)/bin/python -m pytest -n 3 -m "$(QUICK) and not ray" $(WITHOUT_RAY) $(ARGS)
 
-test-newest:  ## run the quick tests that need no Ray with the newest Python
+test-newest:  ## test the core, the clients and `presence serve` with the newest Python, without Ray
 	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON_VERSION=$(NEWEST_PYTHON) PYTHON=python$(NEWEST_PYTHON)
-	@$(MAKE) --no-print-directory test VENV=$(NEWEST) QUICK="$(QUICK) and not ray"
+	$(NEWEST)/bin/python -m pytest -n 3 -m "not (long or ray or node)" $(WITHOUT_RAY) \
+	  tests/unit/backend tests/unit/core tests/integration/embedded/test_serve.py $(ARGS)
 
 # Ray Serve changes how Ray starts, so these have an environment of their own.
 test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and Ray Serve

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import s3fs  # noqa: F401  # Its import probes a socket, which no unit test may.
 
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.options.flags import given_options
