@@ -323,8 +323,10 @@ export class Connection {
 
   #dropAttempt() {
     this.#timer?.clear()
-    this.#attempt?.close()
+    const attempt = this.#attempt
+    // Node.js calls `onclose` from within `close`, which must not count as another failure.
     this.#attempt = undefined
+    attempt?.close()
   }
 
   // Losses.

@@ -1137,6 +1137,32 @@ test("a handler that throws harms no other handler", async () => {
   assert.deepEqual(thrown, ["the application's"])
 })
 
-test("a missing WebSocket gives a helpful error", () => {
+test("a missing WebSocket gives a helpful error", (context) => {
+  context.mock.property(globalThis, "WebSocket", undefined)
   assert.throws(() => new Peer("ws://one", { WebSocket: undefined }), /pass one in the options/)
+})
+
+/** Return a peer whose socket is connecting, and reports its end from within `close`, as that of Node.js does. */
+const connecting = () => {
+  const peer = new Peer(["ws://one", "ws://two", "ws://three"])
+  const { socket } = peer
+  socket.close = () => {
+    if (socket.isClosed) return
+    socket.isClosed = true
+    socket.onclose({ code: 1006, reason: "" })
+  }
+  return peer
+}
+
+test("a client that is closed while it connects reports no loss, and dials no more", async () => {
+  const peer = connecting()
+  peer.client.close()
+  await peer.pass(60_000)
+  assert.deepEqual([peer.links.map(({ state }) => state), peer.sockets.length], [["ended"], 1])
+})
+
+test("an attempt that the client abandons is one loss, and skips no gateway", async () => {
+  const peer = connecting()
+  while (peer.sockets.length < 2) await peer.pass(100)
+  assert.deepEqual([peer.links.map(({ state }) => state), peer.socket.url], [["lost"], "ws://two/ws"])
 })
