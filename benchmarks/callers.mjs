@@ -12,9 +12,8 @@ import { Backend } from "../js/server/index.js"
 
 process.env.NODE_ENV = "production"
 const [ours, stock] = ["js", "tests/node"].map((at) => createRequire(new URL(`../${at}/package.json`, import.meta.url)))
-const WebSocket = ours("ws")
 const { Socket, Presence } = stock("phoenix-1-8")
-const { RealtimeClient } = stock("realtime-2-119")
+const { RealtimeClient } = stock("realtime-2-121")
 const { window } = new (ours("jsdom").JSDOM)()
 const { createElement: h, useEffect } = ours("react")
 const { createRoot } = ours("react-dom/client")
@@ -40,7 +39,7 @@ const withApi = (open, scripts) =>
 // The client.
 
 const open = (s, user = s.me) => {
-  const client = connect(`ws://${s.address}`, { token: `dev:${user}`, WebSocket })
+  const client = connect(`ws://${s.address}`, { token: `dev:${user}` })
   closers.push(() => client.close())
   return new Promise((resolve) => client.onLink(() => resolve(client)))
 }
@@ -91,7 +90,7 @@ const mount = async (s, user = s.me) => {
         useEffect(() => void (isDone && awaited.delete(item) && !awaited.size && resolve()))
       }
       const rows = items.map((item) => h(Row, { item, key: item }))
-      root.render(h(hooks.PresenceProvider, { url: `ws://${s.address}`, token: `dev:${user}`, WebSocket }, rows))
+      root.render(h(hooks.PresenceProvider, { url: `ws://${s.address}`, token: `dev:${user}` }, rows))
     })
   await show(() => hooks.usePresence().connected)
   return show
@@ -190,7 +189,7 @@ const kit = withApi((s) => new Backend(`http://${s.address}`), {
 // Stock clients. `enter` returns a room once it has loaded, with its size and a way to hear of joins.
 
 const openPhoenix = (s, user = s.me) => {
-  const socket = new Socket(`ws://${s.address}/socket`, { transport: WebSocket, params: { token: `dev:${user}` } })
+  const socket = new Socket(`ws://${s.address}/socket`, { params: { token: `dev:${user}` } })
   closers.push(() => new Promise((resolve) => socket.disconnect(resolve)))
   const enter = (room, track) =>
     new Promise((resolve) => {
@@ -208,7 +207,7 @@ const openPhoenix = (s, user = s.me) => {
 }
 
 const openSupabase = async (s, user = s.me) => {
-  const options = { transport: WebSocket, params: { apikey: `dev:${user}` } }
+  const options = { params: { apikey: `dev:${user}` } }
   const realtime = new RealtimeClient(`ws://${s.address}/realtime/v1`, options)
   closers.push(() => realtime.disconnect())
   const enter = (room, track) =>

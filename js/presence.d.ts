@@ -385,7 +385,7 @@ export interface Options {
    * Default: `away`.
    */
   background?: "away" | "leave"
-  /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
+  /** The WebSocket class. Default: the global one. */
   WebSocket?: unknown
   /** The source of jitter, for tests. */
   random?: () => number

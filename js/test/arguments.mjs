@@ -1,10 +1,10 @@
 // Makes calls for tests/integration/arguments, which sends one order in each line and reads the answer.
 
+import { join } from "node:path"
 import { createInterface } from "node:readline"
-import { fileURLToPath } from "node:url"
 
-import ts from "typescript"
-import WebSocket from "ws"
+import { isClassDeclaration, isFunctionDeclaration, isIndexSignatureDeclaration } from "typescript/ast/is"
+import { API, isUnionType } from "typescript/sync"
 
 import * as clients from "../presence.js"
 import * as kits from "../server/index.js"
@@ -12,15 +12,16 @@ import { AppState } from "./peer.mjs"
 
 /** Return the calls that a declaration file has for applications: {call: [[parameter, its fields]]}. */
 const callsIn = (file) => {
-  const path = fileURLToPath(new URL(`../${file}`, import.meta.url))
-  const program = ts.createProgram([path], { strict: true, target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.NodeNext, types: [] })
-  const checker = program.getTypeChecker()
+  const path = join(import.meta.dirname, "..", file)
+  using compiler = new API()
+  const program = compiler.createProgram([path], { strict: true, types: [] })
+  const { checker } = program.getProject()
   const fieldsOf = (parameter) => {
     const type = checker.getNonNullableType(checker.getTypeAtLocation(parameter))
-    const parts = type.isUnion() ? type.types : [type]
+    const parts = isUnionType(type) ? type.getTypes() : [type]
     // An options object has only fields of our own, unlike a string, a list or a request.
-    const fields = parts.flatMap((part) => part.getProperties())
-    const isOptions = fields.every(({ declarations }) => declarations?.[0].getSourceFile().fileName === path)
+    const fields = parts.flatMap((part) => checker.getPropertiesOfType(part))
+    const isOptions = fields.every(({ declarations }) => declarations[0]?.resolve().getSourceFile().fileName === path)
     return isOptions ? [...new Set(fields.map(({ name }) => name))] : []
   }
   const calls = {}
@@ -29,10 +30,10 @@ const callsIn = (file) => {
   }
   for (const statement of program.getSourceFile(path).statements) {
     const name = statement.name?.text
-    if (ts.isFunctionDeclaration(statement)) add(name, statement)
+    if (isFunctionDeclaration(statement)) add(name, statement)
     // The classes that extend another are errors.
-    else if (!(ts.isClassDeclaration(statement) && statement.heritageClauses)) {
-      const members = (statement.members ?? []).filter((member) => !ts.isIndexSignatureDeclaration(member))
+    else if (!(isClassDeclaration(statement) && statement.heritageClauses)) {
+      const members = (statement.members ?? []).filter((member) => !isIndexSignatureDeclaration(member))
       for (const member of members) add(member.name ? `${name}.${member.name.text}` : name, member)
     }
   }
@@ -94,7 +95,7 @@ const orders = {
   },
   async prepare(part, { $url, $key, $hook_key, $namespace, $token }) {
     if (part === "kit") return void (objects = { Backend: new kits.Backend($url, { key: $key, webhookKey: $hook_key, namespace: $namespace }) })
-    const client = await connected($url, { token: $token, WebSocket })
+    const client = await connected($url, { token: $token })
     const [room, watch] = [client.join("c"), client.watch(["bob"])]
     await Promise.all([room.ready, client.activities.set("chess", {}), client.activities.set("game", {})])
     objects = { Client: client, Room: room, Watch: watch, Group: client.group("team"), Typing: room.typing, Activities: client.activities }

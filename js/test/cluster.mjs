@@ -3,17 +3,14 @@
 import { spawn } from "node:child_process"
 import { createHmac } from "node:crypto"
 import { once } from "node:events"
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs"
+import { mkdtempDisposableSync, writeFileSync } from "node:fs"
 import { tmpdir } from "node:os"
 import { join } from "node:path"
-import { fileURLToPath } from "node:url"
 import readline from "node:readline"
-
-import WebSocket from "ws"
 
 import { connect } from "../presence.js"
 
-const ROOT = fileURLToPath(new URL("../..", import.meta.url))
+const ROOT = join(import.meta.dirname, "../..")
 const PYTHON = process.env.PRESENCE_PYTHON ?? ".venv/bin/python"
 const KNOBS = ["heartbeat=1s", "client_lease=3s", "grace_connection=3s", "grace_gateway=4s", "reconnect_jitter=500ms", "reconnect_max=2s"]
 export const KEY = "thirty-two bytes that guard none"
@@ -35,16 +32,15 @@ export class Cluster {
   static async start(key, knobs = KNOBS) {
     const cluster = new Cluster()
     const flags = ["--port=0", "--nodes=2", "--json", "--stdin", "--log-level=error", ...knobs.map((one) => `--knob=${one}`)]
-    const folder = mkdtempSync(join(tmpdir(), "presence-"))
+    using folder = mkdtempDisposableSync(join(tmpdir(), "presence-"))
     if (key) {
-      writeFileSync(join(folder, "key"), key, { mode: 0o600 })
-      flags.push("--open", "--jwt-key-file", join(folder, "key"))
+      writeFileSync(join(folder.path, "key"), key, { mode: 0o600 })
+      flags.push("--open", "--jwt-key-file", join(folder.path, "key"))
     }
     const options = { cwd: ROOT, stdio: ["pipe", "pipe", "inherit"] }
     cluster.process = spawn(PYTHON, ["-m", "presence_actors.cli", "serve", ...flags], options)
     cluster.lines = readline.createInterface({ input: cluster.process.stdout })[Symbol.asyncIterator]()
     cluster.urls = JSON.parse((await cluster.lines.next()).value).urls
-    rmSync(folder, { recursive: true })
     return cluster
   }
 
@@ -56,7 +52,7 @@ export class Cluster {
   }
 
   connect(name, urls, options = {}) {
-    const client = connect(urls, { token: `dev:${name}`, WebSocket, ...options })
+    const client = connect(urls, { token: `dev:${name}`, ...options })
     this.#clients.push(client)
     return client
   }

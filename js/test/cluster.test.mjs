@@ -3,8 +3,6 @@
 import assert from "node:assert/strict"
 import { after, before, test } from "node:test"
 
-import WebSocket from "ws"
-
 import { Cluster, until } from "./cluster.mjs"
 import { told } from "./peer.mjs"
 

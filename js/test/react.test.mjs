@@ -8,7 +8,7 @@ import { after, afterEach, before, beforeEach, mock, test } from "node:test"
 import { cleanup, fireEvent, render, screen, waitFor } from "@testing-library/react"
 import { StrictMode, createElement as h, useEffect } from "react"
 import { renderToString } from "react-dom/server"
-import WebSocket from "ws"
+import WebSocket from "ws" // The global one cannot drop its connection without a close frame.
 
 import { PresenceProvider, useActivity, useCount, useGroupCounts, useMembers, useMessage, usePresence, useRoom, useRooms, useStatuses, useTyping } from "../react.js"
 import { FakeGateway } from "../testing.js"
@@ -17,6 +17,9 @@ import { told } from "./peer.mjs"
 
 /** The client's warning, which each test of a refusal causes. */
 const REFUSAL = /^presence-actors: /
+
+// global-jsdom keeps the globals of Node.js, whose `localStorage` only warns unless it has a file.
+globalThis.localStorage = window.localStorage
 
 let cluster, sockets, said, got, complaints
 

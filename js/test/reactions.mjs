@@ -2,8 +2,6 @@
 
 import { json } from "node:stream/consumers"
 
-import WebSocket from "ws"
-
 import { LoggedOut, connect } from "../presence.js"
 
 const endOf = ([url, hasFunction, answer]) => {
@@ -14,7 +12,7 @@ const endOf = ([url, hasFunction, answer]) => {
     if (answer === "log out") throw new LoggedOut()
     return answer === "hang" ? new Promise(() => {}) : answer
   }
-  const client = connect(url, { token: hasFunction ? token : "ann", WebSocket, random: () => 0 })
+  const client = connect(url, { token: hasFunction ? token : "ann", random: () => 0 })
   return new Promise((resolve) => {
     client.onLink(({ state, code }) => state === "ended" && resolve(code))
     setTimeout(resolve, 50_000, "no end")

@@ -4,8 +4,6 @@
 
 import { writeFile } from "node:fs/promises"
 
-import WebSocket from "ws"
-
 import { Cluster, until } from "./cluster.mjs"
 
 const lines = []

@@ -8,14 +8,12 @@ import { dirname, join } from "node:path"
 import { buffer } from "node:stream/consumers"
 import { after, before, test } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
-import { fileURLToPath } from "node:url"
 
 import { connect } from "presence-actors"
 import { Backend, prefix } from "presence-actors/server"
 import { startServer } from "presence-actors/server/testing"
-import WebSocket from "ws"
 
-const python = process.env.PRESENCE_PYTHON ?? fileURLToPath(new URL("../../.venv/bin/python", import.meta.url))
+const python = process.env.PRESENCE_PYTHON ?? `${import.meta.dirname}/../../.venv/bin/python`
 const command = [join(dirname(python), "presence")]
 const inAnHour = () => new Date(Date.now() + 3_600_000)
 
@@ -46,7 +44,7 @@ const until = async (condition) => {
 }
 
 const clientOf = async (t, user, options = {}) => {
-  const client = connect(server.url, { token: await presence.token(user, options), WebSocket })
+  const client = connect(server.url, { token: await presence.token(user, options) })
   t.after(() => client.close())
   return client
 }
@@ -188,7 +186,7 @@ test("5,000 calls at once all succeed", { skip: !process.env.LONG && "only in th
 
 test("a user of a namespace shows only there", async (t) => {
   const acme = server.backendFor("acme")
-  const client = connect(server.url, { token: await acme.token("tenant"), WebSocket })
+  const client = connect(server.url, { token: await acme.token("tenant") })
   t.after(() => client.close())
   await server.waitFor("tenant", "online", { namespace: "acme" })
   assert.deepEqual([await acme.absent(["tenant"]), await presence.absent(["tenant"])], [[], ["tenant"]])

@@ -1,14 +1,12 @@
 // Two users with a client of any release, for tests/integration/node/test_js_package.py.
 // Arguments: the client's file, and a gateway with the tests' key. Prints "ok", or why calls failed.
 
-import WebSocket from "ws"
-
 import { sign, signPermit, until } from "./cluster.mjs"
 
 const [file, url] = process.argv.slice(2)
 const { connect } = await import(file)
 const [ann, ben] = ["ann", "ben"].map((user) => {
-  const client = connect(url, { token: () => sign(user, { users: [], presence_profile: { name: user } }), WebSocket })
+  const client = connect(url, { token: () => sign(user, { users: [], presence_profile: { name: user } }) })
   const permit = () => signPermit(user, { users: ["ann"], rooms: { join: ["team"], say: ["team"] } })
   return { client, room: client.join("team", {}, { permit }), watch: client.watch("ann", { permit }) }
 })

@@ -2,12 +2,10 @@
 //
 //   node typist.mjs ws://127.0.0.1:4000 TOKEN
 
-import WebSocket from "ws"
-
 import { connect } from "../presence.js"
 
 const [url, token] = process.argv.slice(2)
-const client = connect(url, { token, WebSocket })
+const client = connect(url, { token })
 const room = client.join("lobby")
 
 room.onMessage("shout", ({ user, payload }) => room.send("reply", { to: user, payload }))

@@ -7,8 +7,6 @@ import { createServer } from "node:http"
 import { PassThrough } from "node:stream"
 import { buffer } from "node:stream/consumers"
 
-import WebSocket from "ws"
-
 const [folder, key, webhookKey, port, url] = process.argv.slice(2)
 const { connect } = await import(`${folder}/presence.js`)
 const { Backend } = await import(`${folder}/server/index.js`)
@@ -69,7 +67,7 @@ async function followALeaveDuringACut() {
     await next(statuses, fields)
     assert.equal((await backend.statuses([fields.user])).get(fields.user).certain, fields.certain)
   }
-  const gus = connect(url, { token: () => backend.token("gus"), WebSocket })
+  const gus = connect(url, { token: () => backend.token("gus") })
   await shown({ user: "gus", status: "online", certain: true })
   await next(webhooks, { user: "gus", status: "online", certain: true })
   console.log("cut")

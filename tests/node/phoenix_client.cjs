@@ -9,7 +9,7 @@
 "use strict"
 
 const readline = require("node:readline")
-const WebSocket = require("ws")
+const WebSocket = require("ws") // The global one cannot drop its connection without a close frame.
 
 const [package_, url, given] = process.argv.slice(2)
 const { auth_token: authToken, fallback_ms: fallbackMs, polls, vsn, ...params } = JSON.parse(given)

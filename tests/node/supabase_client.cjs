@@ -2,13 +2,9 @@
 // input. Each call of its handlers is written as a line of JSON on standard output.
 //
 //   node supabase_client.cjs realtime-2-99 ws://127.0.0.1:4000/realtime/v1 '{"token":"dev:alice"}'
-//
-// Version 2.10 attaches its handlers only to the global WebSocket, so Node 20 needs
-// --experimental-websocket.
 "use strict"
 
 const readline = require("node:readline")
-const WebSocket = require("ws")
 
 const [package_, url, given] = process.argv.slice(2)
 const { RealtimeClient } = require(package_)
@@ -20,7 +16,6 @@ const nameOf = (topic) => topic.replace(/^room:/, "")
 
 // Lift the client's own limit of ten broadcasts per second, which is not under test.
 const options = { params: { apikey: token, eventsPerSecond: 1000, ...params } }
-if (package_ !== "realtime-2-10") options.transport = WebSocket
 const realtime = new RealtimeClient(url, options)
 
 const channels = new Map()

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict"
 import { after, before, describe, mock, test } from "node:test"
 
-import WebSocket from "ws"
+import WebSocket from "ws" // The global one cannot drop its connection without a close frame.
 
 import { Cluster, KEY, sign, signPermit } from "../cluster.mjs"
 import { AppState } from "../peer.mjs"

@@ -14,7 +14,7 @@ import { waitFor } from "@testing-library/dom"
 import { StrictMode, createElement as h } from "react"
 import { flushSync } from "react-dom"
 import { createRoot } from "react-dom/client"
-import WebSocket from "ws"
+import WebSocket from "ws" // The global one cannot drop its connection without a close frame.
 
 import { PresenceProvider, useRoom, useStatuses, useTyping } from "../../react.js"
 import { Cluster, KEY, sign, signPermit } from "../cluster.mjs"

@@ -17,7 +17,7 @@ TOKEN_KEY = b"thirty-two bytes that guard none"
 #: The JavaScript client.
 JS_FOLDER = Path(__file__).parents[3] / "js"
 
-_NODE_MIN = 20
+_NODE_MIN = 26
 _OLDER = ("phoenix-1-6", "phoenix-1-7", "realtime-2-10", "realtime-2-99")
 
 

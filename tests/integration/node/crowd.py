@@ -15,7 +15,7 @@ ALL_USERS = (*BEHIND, "oona", "orla", "paul", "nina", "nick")
 
 #: The npm package of each user.
 _PHOENIX = {"olaf": "phoenix-1-6", "oona": "phoenix-1-7", "orla": "phoenix-1-8"}
-_SUPABASE = {"ruth": "realtime-2-10", "rosa": "realtime-2-99", "rita": "realtime-2-119"}
+_SUPABASE = {"ruth": "realtime-2-10", "rosa": "realtime-2-99", "rita": "realtime-2-121"}
 
 
 class Crowd:
@@ -28,7 +28,7 @@ class Crowd:
     otto      phoenix 1.8 without a socket: it polls
     ruth      realtime-js 2.10
     rosa      realtime-js 2.99
-    rita      realtime-js 2.119
+    rita      realtime-js 2.121
     piet      Python's realtime
     paul      Python's phoenix-channels-python-client
     nina      our own client, at gateway 0

@@ -19,7 +19,7 @@ __all__ = ["LOBBY", "PACKAGES", "SUPABASE", "Native", "Party"]
 
 LOBBY = "room:lobby"
 PACKAGES = ("phoenix-1-6", "phoenix-1-7", "phoenix-1-8")
-SUPABASE = ("realtime-2-10", "realtime-2-99", "realtime-2-119")
+SUPABASE = ("realtime-2-10", "realtime-2-99", "realtime-2-121")
 
 
 class Native:

@@ -37,7 +37,7 @@ class StockClient:
     async def __aenter__(self) -> Self:
         self._process = await asyncio.create_subprocess_exec(
             "node",
-            *_script_of(self._arguments[0]),
+            _script_of(self._arguments[0]),
             *self._arguments,
             cwd=FOLDER,
             stdin=asyncio.subprocess.PIPE,
@@ -157,12 +157,9 @@ class StockClient:
         return len(self.received) > mark
 
 
-def _script_of(package: str) -> list[str]:
-    """Return the Node.js flags and the script that control a package."""
-    if not package.startswith("realtime"):
-        return ["phoenix_client.cjs"]
-    # Version 2.10 uses only the global WebSocket, which Node 20 puts behind a flag.
-    return ["--no-warnings", "--experimental-websocket", "supabase_client.cjs"]
+def _script_of(package: str) -> str:
+    """Return the script that controls a package."""
+    return "supabase_client.cjs" if package.startswith("realtime") else "phoenix_client.cjs"
 
 
 class Balancer:

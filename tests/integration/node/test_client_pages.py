@@ -19,11 +19,8 @@ _BLOCK = re.compile(r"```js\n(.*?)```", re.DOTALL)
 _PACKAGES = {
     "presence-actors": JS_FOLDER,
     "phoenix": FOLDER / "node_modules" / "phoenix-1-8",
-    "@supabase/realtime-js": FOLDER / "node_modules" / "realtime-2-119",
-    "ws": FOLDER / "node_modules" / "ws",
+    "@supabase/realtime-js": FOLDER / "node_modules" / "realtime-2-121",
 }
-#: A global WebSocket exists in browsers, but in Node.js only from version 22.
-_WEBSOCKET = 'import WebSocket from "ws"\nglobalThis.WebSocket ??= WebSocket\n'
 _PAGES = ("docs/clients/javascript.md", "docs/clients/phoenix.md", "docs/clients/supabase.md")
 #: The output about dave that each example prints, in the order of `_PAGES`.
 _PRINTED = (r"\[[^]]*'dave'[^]]*\]", r"^\+ dave$", r"^  dave: \[\s+{[^}]*mood: 'curious'")
@@ -34,15 +31,13 @@ def test_the_documented_clients_see_each_other(node: None, tmp_path: Path) -> No
         link = tmp_path / "node_modules" / name
         link.parent.mkdir(parents=True, exist_ok=True)
         link.symlink_to(folder)
-    (tmp_path / "websocket.mjs").write_text(_WEBSOCKET)
     blocks = [_BLOCK.findall(text_of(ROOT / page))[0] for page in _PAGES]
     with Newcomer(tmp_path) as newcomer, serving() as served:
 
         def starts(number: int, block: str) -> AbstractContextManager[Path]:
             program = tmp_path / f"{number}.mjs"
             program.write_text(re.sub(r"ws://(127\.0\.0\.1|localhost):4000", served.url, block))
-            command = ("node", "--import", "./websocket.mjs", program.name)
-            return newcomer.runs_on(*command, folder=tmp_path)
+            return newcomer.runs_on("node", program.name, folder=tmp_path)
 
         with ExitStack() as others:
             dave, *rest = [starts(number, block) for number, block in enumerate(blocks)]

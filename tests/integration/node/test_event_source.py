@@ -54,6 +54,8 @@ def recipe() -> str:
 
 async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:
     """Run a script in Node.js until the gateway stops."""
+    # A page stays open. Node.js would exit while the `EventSource` waits to reconnect.
+    script += "\nsetInterval(() => {}, 60_000)"
     process = await asyncio.create_subprocess_exec(
         *("node", "--input-type=module", "--eval", script),
         cwd=FOLDER,

@@ -57,7 +57,8 @@ def test_the_examples_of_the_manual_compile_in_strict_typescript(app):
 
 @pytest.mark.long
 def test_thousands_of_calls_at_once_all_succeed(js_package):
-    output = _run("node", "--test-name-pattern=5,000", "test/server.test.mjs", LONG="1")
+    flags = ("--test-reporter=tap", "--test-name-pattern=5,000")
+    output = _run("node", *flags, "test/server.test.mjs", LONG="1")
     assert "# pass 1\n" in output
 
 
@@ -83,13 +84,15 @@ assert.match(Buffer.from(token.split(".")[1], "base64url").toString(), /"Anna\uf
 
 
 def test_a_program_with_types_from_the_openapi_document_compiles_and_runs(app):
-    text, tools = json.dumps(document()), JS_FOLDER / "node_modules/.bin"
+    text = json.dumps(document())
     assert '"explode": false' not in text
     assert text.count('"type": "integer"') == text.count('"format": "int64"')
     (app / "api.json").write_text(text)
     (app / "main.ts").write_text(_WITH_GENERATED_TYPES)
-    _run("node", tools / "openapi-typescript", "api.json", "-o", "api.d.ts", folder=app)
+    # The generator needs the API of TypeScript 5, so it is installed apart from our compiler.
+    generator = FOLDER / "node_modules/.bin/openapi-typescript"
+    _run("node", generator, "api.json", "-o", "api.d.ts", folder=app)
     flags = ("--strict", "--skipLibCheck", "--module", "nodenext", "--types", "node")
-    _run("node", tools / "tsc", *flags, "main.ts", folder=app)
+    _run("node", JS_FOLDER / "node_modules/typescript/bin/tsc", *flags, "main.ts", folder=app)
     with Server(token_key=None) as server:
         _run("node", "main.js", server.http_url, folder=app)

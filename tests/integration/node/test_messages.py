@@ -48,7 +48,7 @@ def test_three_kinds_of_clients_hear_each_other_and_forget_a_killed_typist() -> 
         ):
             near, far = party.urls
             await party.enter(javascript(far, party.token("jo")))
-            sue = await party.stock("realtime-2-119", "sue", f"{near}/realtime/v1")
+            sue = await party.stock("realtime-2-121", "sue", f"{near}/realtime/v1")
             await sue.join("lobby")
             pam, pat = [await party.native(*one) for one in (("pam", 0), ("pat", 1))]
             rooms = [await one.client.observe("lobby") for one in (pam, pat)]

@@ -43,7 +43,7 @@ async def test_silent_devices_are_offline_within_20_s_and_idle_ones_stay(sockets
         phoenix = await stock("phoenix-1-8", "/socket", "phoenix")
         staying = [
             await stock("phoenix-1-8", "/socket", "idle-phoenix"),
-            await stock("realtime-2-119", "/realtime/v1", "idle-supabase"),
+            await stock("realtime-2-121", "/realtime/v1", "idle-supabase"),
         ]
         stream = await stack.enter_async_context(http.get("/v1/events?users=http&token=dev:reader"))
         native = await stack.enter_async_context(

@@ -25,10 +25,9 @@ pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.long, pytest.ma
 TABLES, RESTARTS = 5, 6
 PLAYERS = ["js-ann", "js-bea", "py-cat", "py-dot"]
 PAGE = """
-import WebSocket from "ws"
 import { connect } from "./presence.js"
 const [url, token, permits] = process.argv.slice(1)
-const client = connect(url, { token, WebSocket })
+const client = connect(url, { token })
 client.join("table", {}, { permit: () => fetch(permits) })
 """
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.node, pytest.mark.sockets]
 #: Small enough that a stalled reader falls behind after a few frames.
 LIMITS = EdgeLimits(lag_bytes_max=8_000, lag_look_ms=20)
 #: The packages that attach their handlers to a socket that can be stalled.
-STOCK = (*PACKAGES, "realtime-2-99", "realtime-2-119")
+STOCK = (*PACKAGES, "realtime-2-99", "realtime-2-121")
 
 
 class Scene:

@@ -26,7 +26,7 @@ async def test_stock_clients_in_one_private_room_each_see_what_they_may(node: No
         async with (
             connect(url, mint("alice", key=KEY)) as alice,
             StockClient("phoenix-1-8", f"{url}/socket", token=login("bob")) as bob,
-            StockClient("realtime-2-119", f"{url}/realtime/v1", token=login("eve")) as eve,
+            StockClient("realtime-2-121", f"{url}/realtime/v1", token=login("eve")) as eve,
         ):
             team = await alice.join("team")
             await bob.connect()

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
 #: One admission per second, which is slower than any of the clients would retry.
 LIMITS = EdgeLimits(admissions_per_s=1, admissions_burst=1, upgrade_wait_ms_max=8_000)
-STOCK = ("phoenix-1-6", "phoenix-1-8", "realtime-2-99", "realtime-2-119")
+STOCK = ("phoenix-1-6", "phoenix-1-8", "realtime-2-99", "realtime-2-121")
 
 
 async def test_stock_clients_that_come_all_at_once_are_let_in_one_after_the_other(

@@ -41,7 +41,6 @@ def test_the_documented_javascript_creates_a_valid_token(node: None, tmp_path: P
 
 #: Stands in for a browser and for the app's routes, and ends once the page has printed two lines.
 BROWSER = """
-globalThis.WebSocket = (await import("ws")).WebSocket
 globalThis.fetch = async (path) => new Response(JSON.parse(process.argv[2])[path])
 const print = console.log
 let lines = 0
@@ -58,7 +57,6 @@ def test_the_documented_page_gets_its_friends_and_its_room_from_a_closed_server(
     backend, page = (next(blocks(PAGE, language)) for language in ("python", "js"))
     monkeypatch.chdir(tmp_path)
     Path("token.key").write_bytes(TOKEN_KEY)
-    Path("node_modules").symlink_to(FOLDER / "node_modules")
     app: dict[str, Callable[..., str]] = {}
     exec(backend, app)  # noqa: S102  # our own document
     routes = {
