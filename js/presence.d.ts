@@ -375,7 +375,7 @@ export interface Options {
   activity?: boolean
   /** React Native's `AppState`. With it, the device is `away` while the app is in the background. */
   appState?: {
-    currentState: string | null
+    currentState: string | null | undefined
     addEventListener(type: "change", handler: (state: string) => void): { remove(): void }
   }
   /**

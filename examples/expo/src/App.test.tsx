@@ -66,9 +66,9 @@ const benSees = (seats: string[]) =>
 beforeEach(async () => {
   sockets = []
   setNetwork("wifi")
-  render(<App {...urls} />)
-  fireEvent.press(screen.getByText("Log in as ann"))
-  fireEvent.press(screen.getByText("Sit down"))
+  await render(<App {...urls} />)
+  await fireEvent.press(screen.getByText("Log in as ann"))
+  await fireEvent.press(screen.getByText("Sit down"))
   await shows("ann hosts")
   ben = connect(urls.gateway, { token: () => fetch(`${urls.backend}/token?as=ben`), WebSocket })
   ben.join("table")
@@ -85,19 +85,19 @@ afterEach(async () => {
 })
 
 test("she keeps her seat in the background, as away", async () => {
-  turn("background")
+  await turn("background")
   await benSees(["ann away", "ben online"])
-  turn("active")
+  await turn("active")
   await benSees(["ann online", "ben online"])
   expect(sockets).toHaveLength(1)
 })
 
 test("an app that is opened trusts no dead socket, and she is still the host", async () => {
-  turn("background")
+  await turn("background")
   await benSees(["ann away", "ben online"])
   sockets[0]!.isDead = true
   await ben.join("table").leave()
-  turn("active")
+  await turn("active")
   await shows("ben is online?")
   await shows("The table may have changed")
   await shows("ben is online")
@@ -109,12 +109,12 @@ test("a change of network replaces the socket that it has broken", async () => {
   sockets[0]!.isDead = true
   await ben.setStatus("dnd")
   setNetwork("cellular")
-  screen.rerender(<App {...urls} />)
+  await screen.rerender(<App {...urls} />)
   await shows("ben is dnd")
   expect(sockets).toHaveLength(2)
 })
 
 test("a logout frees her seat at once", async () => {
-  fireEvent.press(screen.getByText("Log out"))
+  await fireEvent.press(screen.getByText("Log out"))
   await benSees(["ben online"])
 })

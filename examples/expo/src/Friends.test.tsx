@@ -7,6 +7,6 @@ import { Friends } from "./Friends"
 test("an unreachable friend has a question mark", async () => {
   const gateway = new FakeGateway()
   gateway.setStatus("ben", "unreachable")
-  render(<PresenceProvider {...gateway.options}><Friends names={["ben"]} /></PresenceProvider>)
+  await render(<PresenceProvider {...gateway.options}><Friends names={["ben"]} /></PresenceProvider>)
   await screen.findByText("ben is unreachable?")
 })
