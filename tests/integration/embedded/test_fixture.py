@@ -112,8 +112,7 @@ def test_next(presence_server):
 def test_the_documented_vitest_file_passes(tmp_path, node):  # noqa: F811  # as above
     (modules := tmp_path / "node_modules").mkdir()
     (modules / "presence-actors").symlink_to(JS_FOLDER)
-    for name in ("vitest", "ws"):
-        (modules / name).symlink_to(FOLDER / "node_modules" / name)
+    (modules / "vitest").symlink_to(FOLDER / "node_modules/vitest")
     (tmp_path / "app.test.mjs").write_text(documented("js"))
     output = run(tmp_path, "node", modules / "vitest" / "vitest.mjs", "run")
     assert "Tests  1 passed (1)" in output

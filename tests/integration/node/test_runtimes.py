@@ -170,7 +170,6 @@ def test_on_workerd_calls_that_end_with_their_request_hold_up_no_later_one(worke
 def test_the_documented_test_passes_in_jest(tmp_path):
     (modules := tmp_path / "node_modules").mkdir()
     (modules / "presence-actors").symlink_to(JS_FOLDER)
-    (modules / "ws").symlink_to(FOLDER / "node_modules/ws")
     (modules / "jest").symlink_to(_MODULES / "jest")
     (tmp_path / "package.json").write_text("{}")
     (tmp_path / "app.test.mjs").write_text(documented("js").replace('"vitest"', '"@jest/globals"'))
