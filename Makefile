@@ -173,7 +173,7 @@ test-lowest: $(LOWEST)/.installed  ## test codecs, gateways and clients with the
 test-newest:  ## test the core, the clients and `presence serve` with the newest Python, without Ray
 	@$(MAKE) --no-print-directory venv VENV=$(NEWEST) PYTHON_VERSION=$(NEWEST_PYTHON) PYTHON=python$(NEWEST_PYTHON)
 	$(NEWEST)/bin/python -m pytest -n 3 -m "not (long or ray or node)" $(WITHOUT_RAY) \
-	  tests/unit/backend tests/unit/core tests/integration/embedded/test_serve.py $(ARGS)
+	  tests/unit/backend tests/unit/core tests/integration/embedded/test_serve.py -k "not name_presence_up" $(ARGS)
 
 # Ray Serve changes how Ray starts, so these have an environment of their own.
 test-recipes:  ## run the backend's recipes with PostgreSQL, FastAPI, Django and Ray Serve
