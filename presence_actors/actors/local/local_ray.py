@@ -254,8 +254,10 @@ def _start_arguments(folder: Path) -> list[str]:
         "start",
         "--head",
         "--block",
-        # Pick a free port: several clusters can share a machine.
+        # Pick free ports: several clusters can share a machine, and would race for Ray's range.
         "--port=0",
+        "--min-worker-port=0",
+        "--max-worker-port=0",
         "--node-ip-address=127.0.0.1",
         f"--temp-dir={folder}",
         f"--num-cpus={_CPUS}",
