@@ -379,4 +379,5 @@ def judge(zone: Zone, fault: Fault, sick: list[Machine], *, settled_ms: int = SE
     breaches = "\n".join(map(str, found.breaches()))
     assert not breaches, f"faults at {record.faults} ms, settled in {taken_ms} ms:\n{breaches}"
     assert all(found.cases[one] for one in ("needless doubt, native", "unready, http"))
-    assert {case.split(", ")[1] for case in found.cases} == {*Interface}
+    # Only the simulator's audience has a watcher of groups.
+    assert {case.split(", ")[1] for case in found.cases} == {*Interface} - {Interface.GROUP}

@@ -8,6 +8,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -92,8 +93,10 @@ def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
         raylet = third.run("pgrep -x raylet").stdout
         zone.network.cut([third], [zone.head, zone.workers[0]])
         time.sleep(10)  # Within its lease.
-        with zone.outside.entered(), urlopen(block, timeout=5) as response:  # noqa: S310
-            assert response.status == 200
+        # One machine of three cannot confirm it, but it is in force.
+        with zone.outside.entered(), pytest.raises(HTTPError, match="503") as unconfirmed:
+            urlopen(block, timeout=5)  # noqa: S310
+        unconfirmed.value.close()
         time.sleep(30)
         zone.network.heal()
         until(

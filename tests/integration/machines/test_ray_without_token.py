@@ -22,9 +22,11 @@ def test_s_ray_exp_a_start_and_a_restart_need_the_opt_out(tmp_path) -> None:
             assert (done.returncode, "Ray has no token" in done.stderr) == (2, True), done
             assert "CHANGELOG.md#protect-ray-and-the-links" in done.stderr
 
-        # The first command has a token of its own, which proves nothing about this Ray.
+        # A token of the command's own proves nothing about this Ray. Since 2.61, Ray says so too.
+        done = zone.on_head(start, check=False)
+        assert (done.returncode, "token authentication disabled" in done.stderr) == (1, True), done
+        zone.auth_mode = "disabled"
         assert_refused(start)
-        assert_refused(f"RAY_AUTH_MODE=disabled {start}")
         zone.on_head(f"{start} --trusted-network")
         assert zone.encrypted() == {False}
         assert_refused("presence restart --rolling --nodes 2 --unset trusted-network")

@@ -41,6 +41,8 @@ class Zone:
         #: The URL through which users connect, if there is one.
         self.balancer = ""
         self._has_webhook = has_webhook
+        #: The operator's `RAY_AUTH_MODE`.
+        self.auth_mode = "token"
         self.network = network
         self.head, *self.workers = self.servers = [
             network.add(name, {"COLUMNS": "300"})
@@ -90,7 +92,7 @@ class Zone:
         (home / "webhook.key").write_text(f"whsec_{secrets.token_hex(16)}")
 
     def on_head(self, command: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
-        settings = "export RAY_AUTH_MODE=token PRESENCE_CONFIG=~/presence.toml"
+        settings = f"export RAY_AUTH_MODE={self.auth_mode} PRESENCE_CONFIG=~/presence.toml"
         return self.head.run(f"{settings}\n{command}", check=check)
 
     def gateways(self) -> dict[int, list[str]]:
