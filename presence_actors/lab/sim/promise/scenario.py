@@ -133,10 +133,18 @@ class Promise(Scenario):
             yield rested_ms + settled_ms - world.elapsed_ms
             self._writes.read_all()
             yield FRESH_MS
+            yield from self._await_moves()
             record.end, self._judge = world.elapsed_ms, Judge(record, settled_ms=settled_ms)
             self._breaches = self._late + self._judge.breaches()
             if not self._breaches:
                 return
+
+    def _await_moves(self) -> Iterator[int]:
+        """Let watchers arrive that levelling has sent on, since it needs no fault to do so."""
+        for _ in range(FRESH_MS // _STEP_MS):
+            if all(one.moves_until_ms <= self.world.elapsed_ms for one in self._watchers):
+                return
+            yield _STEP_MS
 
     def _is_past_lease(self, whole_ms: int) -> bool:
         """Return whether the other machines' nodes have had a lease to miss one that is gone."""
