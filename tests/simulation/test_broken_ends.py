@@ -12,6 +12,7 @@ from presence_actors.core.gateway.topics.subscriptions import Subscriptions
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Reach
+from presence_actors.core.replica.gateways.attachments import AttachedGateways
 from presence_actors.core.replica.reachability import Orphans, Reachability
 from presence_actors.core.replica.records import user_records
 from presence_actors.core.shared.user_status import fold_user
@@ -130,6 +131,27 @@ def test_i14_reports_a_topic_without_subscribers(
     swarm.world.run(swarm.plan.knobs.interest_linger_ms + 5_000)
     wrong = list(replica_checks.i14_unused_state_is_released(swarm.scene))
     assert any(what.startswith(f"{gateway}: keeps ") for what in wrong)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leaks", [False, True])
+def test_i14_reports_a_gateway_that_its_former_replica_never_drops(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, *, leaks: bool
+) -> None:
+    """The replica is not told of the move, so it is right to keep the gateway for a while."""
+    scene, knobs = swarm.scene, swarm.plan.knobs
+    if leaks:
+        monkeypatch.setattr(AttachedGateways, "remove", lambda *_: None)
+    gateway = next(filter(is_gateway, scene.core))
+    worker = min(scene.homes_of(gateway))
+    swarm.world.cut([gateway], [worker])
+    assert swarm.world.run_until(lambda: worker not in scene.homes_of(gateway), 10_000)
+    scene.observe()
+    assert list(replica_checks.i14_unused_state_is_released(scene)) == []
+    swarm.world.run(knobs.gateway_lease_ms + knobs.grace_gateway_ms + 5_000)
+    wrong = list(replica_checks.i14_unused_state_is_released(scene))
+    assert bool(wrong) == leaks
+    assert all(what.startswith(worker) and f"serves {gateway}/" in what for what in wrong)
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ from presence_actors.core.values import INTENT_KEY, LeaveReason, decode_end
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.history import Gone
 from presence_actors.lab.sim.plan import Behaviour, is_gateway
-from presence_actors.lab.sim.swarm.scene import STEP_MS, Scene
+from presence_actors.lab.sim.swarm.scene import SETTLES_MS, STEP_MS, Scene
 
 __all__ = ["SETTLED_MS", "DiskCheckState", "ReplicaCheckState", "canonical"]
 
@@ -345,7 +345,7 @@ def i14_tombstones_are_dropped(scene: Scene) -> Iterator[str]:
 def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
     """Check that, after all grace periods, gateways keep only sessions and topics in use.
 
-    Beside those, they may keep as many users as they need.
+    Beside those, they may keep as many users as they need. Replicas publish no more than that.
     """
     topics = 0
     for name in filter(is_gateway, scene.core):
@@ -363,8 +363,25 @@ def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
         kept = min(machine.measure().kept_users, sum(one.startswith("user:") for one in wanted))
         if view.topics - kept > len(wanted) and scene.plan.app is None:
             yield f"{name}: keeps {view.topics} topics, but needs only: {sorted(wanted)}"
-    published = sum(replica.inspect().topics_watched for _, replica in scene.replicas(core=True))
-    if published > topics and not scene.plan.dead and not scene.plan.lost:
+    if not scene.plan.dead and not scene.plan.lost:
+        yield from _needless_publishing(scene, topics)
+
+
+def _needless_publishing(scene: Scene, topics: int) -> Iterator[str]:
+    """Report replicas that publish for gateways that left long ago, or more than `topics`.
+
+    A gateway may return to a serving replica long after a fault, and does not tell the one that it
+    leaves. That one keeps its topics for a lease and a grace period, and looks in each idle round.
+    """
+    knobs, published = scene.plan.knobs, 0
+    limit_ms = knobs.gateway_lease_ms + knobs.grace_gateway_ms + knobs.gossip_idle_ms + SETTLES_MS
+    for name, replica in scene.replicas(core=True):
+        leavers = scene.leavers_of(name, replica)
+        published += 0 if leavers else replica.inspect().topics_watched
+        for gateway, left_ms in leavers.items():
+            if left_ms > limit_ms:
+                yield f"{name}, shard {replica.shard}: serves {gateway}, {left_ms} ms after it left"
+    if published > topics:
         yield f"replicas publish {published} topics, but gateways keep {topics}"
 
 

@@ -113,6 +113,8 @@ class Scene:
     _homes_ms: int = -1
     #: {(gateway, worker): the last time that they were attached}.
     _attached_ms: dict[tuple[NodeName, NodeName], int] = field(default_factory=dict)
+    #: {(gateway incarnation, worker, shard): the last time that the gateway used this replica}.
+    _used_ms: dict[tuple[NodeId, NodeName, ShardId], int] = field(default_factory=dict)
     #: {seat of a node: the last time that the node was dead or paused, and so detected nothing}.
     _stopped_ms: dict[NodeName, int] = field(default_factory=dict)
 
@@ -155,6 +157,21 @@ class Scene:
         for name, replica in self.replicas(core=core):
             groups.setdefault(replica.shard, []).append((name, replica))
         return list(groups.values())
+
+    def leavers_of(self, worker: NodeName, replica: ReplicaMachine) -> dict[NodeId, int]:
+        """Return the gateways that a replica still serves, each with the time since it has left."""
+        in_use = {*self._replicas_in_use()}
+        uses = [(one.gateway, worker, replica.shard) for one in replica.inspect().gateways]
+        return {
+            use[0]: self.now_ms - self._used_ms.get(use, 0) for use in uses if use not in in_use
+        }
+
+    def _replicas_in_use(self) -> Iterator[tuple[NodeId, NodeName, ShardId]]:
+        for process in self.world.processes.values():
+            if process.alive and not isinstance(process.machine, WorkerMachine):
+                for one in process.machine.inspect().attachments:
+                    if one.worker is not None:
+                        yield process.node, one.worker, one.shard
 
     def gateway_of(self, device: Device) -> NodeName | None:
         """Return a device's current or last gateway."""
@@ -226,6 +243,7 @@ class Scene:
         self._note_zone_blackouts(now)
         self._note_deaths(now)
         self._note_separations(now)
+        self._used_ms.update(dict.fromkeys(self._replicas_in_use(), now))
         self._observed_ms = now
         for device in self.history.devices:
             if device.gone_ms is not None:
