@@ -13,7 +13,7 @@ from presence_actors.core.effects import Answer, NotifyGone
 from presence_actors.core.events import NoticeAnswered, QueryReceived
 from presence_actors.core.explanation import Explanation, explain
 from presence_actors.core.grants import Names
-from presence_actors.core.ids import user_topic, zone_of
+from presence_actors.core.ids import name_of, user_topic, zone_of
 from presence_actors.core.vocabulary import Bye, Set, Unset
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.machines import Machines
@@ -41,6 +41,7 @@ class Post:
     at_ms: int
     zone: str
     notify: NotifyGone
+    worker: str
 
 
 class Club(Machines):
@@ -62,7 +63,7 @@ class Club(Machines):
     def _take_webhook(self, node, notify, answer) -> None:
         self.attempts.append(notify)
         if (is_taken := self.accepts(notify)) and isinstance(notify, NotifyGone):
-            self.posts.append(Post(self.elapsed_ms, zone_of(node), notify))
+            self.posts.append(Post(self.elapsed_ms, zone_of(node), notify, name_of(node)))
         answered = NoticeAnswered(notify.shard, notify.id, is_taken, "404")
         self.after(self.takes_ms(notify), lambda: answer(answered))
 

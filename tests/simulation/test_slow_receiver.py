@@ -1,5 +1,7 @@
 """A webhook is true when its request starts, however long it has waited for a slow app."""
 
+from collections import Counter
+
 import pytest
 from msgspec.structs import replace
 
@@ -25,7 +27,7 @@ def crowd_falls_due(club: Club, count: int) -> dict[str, WhenGone]:
     club.run(AFTER_MS + S)
     for one in club.posts:
         del commands[one.notify.user]
-    assert 0 < len(club.posts) <= 2 * AT_ONCE
+    assert max(Counter(one.worker for one in club.posts).values()) == AT_ONCE
     club.posts.clear()
     return commands
 
