@@ -647,8 +647,8 @@ MUTANTS: Final = (
         _CONFIRMATIONS,
         "if len(saved) < COPIES and expects_more:",
         "if not saved and expects_more:",
-        _PROMISE,
-        "a-blackout",
+        _SAVED,
+        "slower_of_two_disks",
     ),
     Mutant(
         "confirm a write that no disk has",

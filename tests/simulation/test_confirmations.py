@@ -19,7 +19,7 @@ from presence_actors.core.commands import (
 )
 from presence_actors.core.entries import Device
 from presence_actors.core.limits import SAVE_INTERVAL_MS, SAVE_SLOW_MS
-from presence_actors.core.messages import DURABLE, GossipAck, GossipPromise, Segment
+from presence_actors.core.messages import DURABLE, GossipAck, GossipPromise, Operations, Segment
 from presence_actors.core.replica import disk_writer
 from presence_actors.core.vocabulary import Amend, Err, ErrorCode, Intent, Ok
 from presence_actors.lab.sim.cluster import disks
@@ -105,6 +105,21 @@ def test_each_write_is_synced_by_up_to_two_replicas_before_its_answer(kind, comm
     world = started(nodes)
     assert call(world, command) is None
     assert synced(world, kind) == W[:nodes]
+
+
+@pytest.mark.parametrize("slow", [0, 1])
+def test_a_later_write_waits_for_the_slower_of_two_disks(slow, monkeypatch):
+    """The first write waits for the witnesses anyway, and by then both files have it."""
+    world = started()
+    assert call(world, BLOCK) is None
+    carry_out = world.disks.carry_out
+
+    def delayed(by, save):
+        world.after(500 * (by.name == W[slow]), lambda: carry_out(by, save))
+
+    monkeypatch.setattr(world.disks, "carry_out", delayed)
+    assert call(world, HIDE) is None
+    assert synced(world, "intent") == W[:2]
 
 
 def test_a_client_gets_its_ok_only_then():
@@ -294,8 +309,14 @@ def test_a_write_whose_replica_dies_after_its_acknowledgement_goes_to_the_next()
     assert W[1 - first] in synced(world, "hides/", "bob")
 
 
-def test_a_record_that_only_the_last_replica_had_is_forwarded_before_it_is_confirmed():
-    """The second call finds the text in place, and so writes nothing."""
+@pytest.mark.parametrize("lost_ms", [0, 1_000])
+def test_a_record_that_only_the_last_replica_had_is_forwarded_before_it_is_confirmed(
+    lost_ms, monkeypatch
+):
+    """The second call finds the text in place, and so writes nothing.
+
+    Unless the forwarded record is lost for a while, the save of the new claim takes it along.
+    """
     world, first = apart()
     world.cut([G[1]], [W[1 - first]])
     watch(world, [0], users=["ann"])
@@ -305,7 +326,17 @@ def test_a_record_that_only_the_last_replica_had_is_forwarded_before_it_is_confi
     world.run(50)
     for name in (G[1], W[first]):
         world.kill(name, restart_after_ms=None)
-    assert call(world, amend) is None
+    forwarded_at = []
+
+    def lose_forwarded(_, message):
+        bodies = message.bodies if isinstance(message, Segment) else ()
+        if not any(isinstance(one, Operations) and one.forwarded_durable for one in bodies):
+            return message
+        forwarded_at.append(world.elapsed_ms)
+        return message if world.elapsed_ms >= forwarded_at[0] + lost_ms else None
+
+    alter(monkeypatch, world, lose_forwarded)
+    assert call(world, amend, within_ms=3_000 + lost_ms) is None
     assert W[1 - first] in synced(world, "intent")
 
 

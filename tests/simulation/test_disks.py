@@ -161,6 +161,22 @@ def test_a_file_is_kept_while_a_receiver_cannot_save_its_records() -> None:
 
 
 @pytest.mark.slow
+def test_a_file_without_a_roll_is_kept_too_while_its_receiver_cannot_save() -> None:
+    """With a roll, files also stay until each shard is claimed. Here only the answers keep them."""
+    world = started(nodes=3, replicas=1, shards=6)
+    choose(world, USERS, "kept")
+    world.replace_cluster(cluster(nodes=1, replicas=1, shards=5))
+    for file in world.disks.files.values():
+        file.roll = None  # As from 0.5.0.
+    world.disks.full.add(W[0])
+    until_ready(world)
+    world.run(SAVED_MS)
+    world.disks.full.clear()
+    restart(world)
+    assert texts(world) == {"kept"}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shards", "lost"),
     [(2, GossipDelta), (3, Handover), (2, Handover)],

@@ -306,14 +306,16 @@ def test_a_lost_machine_is_over_after_24_seconds() -> None:
 
 
 @pytest.mark.slow
-def test_a_new_cluster_waits_for_nobody_even_if_a_node_restarts_at_once() -> None:
+@pytest.mark.parametrize("node", range(len(MACHINES)))
+def test_a_new_cluster_waits_for_nobody_even_if_a_node_restarts_at_once(node: int) -> None:
+    """Each node has its turn, since a watcher sees only the verdicts of serving replicas."""
     world = machines()
-    for client in sign_in(world, [2], ["ann", "bob"]):
-        client.route = "a/g2"
+    for client in sign_in(world, [node], ["ann", "bob"]):
+        client.route = f"a/g{node}"
     world.run(5_000)
-    alice = watcher(world)
+    alice = watcher(world, (node - 1) % len(MACHINES))
     assert looks(alice) == {Look.ABSENT}
-    world.crash("a/w2", 100)
+    world.crash(MACHINES[node], 100)
     assert not world.run_until(lambda: looks(alice) != {Look.ABSENT}, 20_000)
 
 
