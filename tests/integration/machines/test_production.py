@@ -180,6 +180,8 @@ def test_the_page_sets_up_a_server_that_holds_5000_clients(
         server.run(
             "for end in pem key; do cp presence.$end /etc/ssl/presence.example.$end; done",
             "cp presence.pem /etc/ssl/certs/$(openssl x509 -hash -noout -in presence.pem).0",
+            # A Python that is not the distribution's may have certificates of its own.
+            "echo 'export SSL_CERT_DIR=/etc/ssl/certs' >/etc/profile.d/certificates.sh",
         )
 
         laptop.run(*section("1. Pack a release"))
