@@ -114,7 +114,7 @@ def test_clients_level_out_after_growing_and_then_stay(ray, crowd, grown_at) -> 
     report(f"{moves} moves have led to {dict(crowd.gateways())}")
     assert crowd.interruptions == moves
     assert is_level()
-    assert crowd.gateways().total() == CLIENTS
+    assert crowd.gateways().total() == len(crowd.clients) > CLIENTS
     crowd.check()
 
 
