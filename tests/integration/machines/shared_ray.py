@@ -140,6 +140,7 @@ class SharedRay:
         self._host = partial(RayHost, network, wheels=wheels, venv=venv, token=self._token)
         self.head, self.laptop = self._host("head"), self._host("laptop")
         self.workers: list[RayHost] = []
+        self._places: dict[str, str] = {}
         self.folder = self.laptop.home / "presence"
         self.head_variables = _WITH_REDIS if has_redis else ()
         if has_redis:
@@ -185,6 +186,10 @@ class SharedRay:
         listed = json.loads(done.stdout)["data"]["result"]["result"]
         return [one for one in listed if one["state"] == "ALIVE"]
 
+    def ray_node(self, host: RayHost) -> str:
+        (found,) = (one for one in self._state("nodes") if one["node_ip"] == host.address)
+        return found["node_id"]
+
     def actors(self) -> dict[str, Actor]:
         """Return the nodes and supervisors by name."""
         hosts = {one.address: one for one in (self.head, *self.workers) if one.machine.is_on}
@@ -204,8 +209,11 @@ class SharedRay:
 
     def runs_on(self, hosts: Sequence[RayHost]) -> bool:
         """Return whether the nodes are exactly one on each of these machines."""
-        found = [one.host.address for one in self.nodes().values()]
-        return sorted(found) == sorted(one.address for one in hosts)
+        found = {name: one.host.machine.name for name, one in self.nodes().items()}
+        if found != self._places:
+            self._places = found
+            sys.stderr.write(f"{time.strftime('%T')} {found}\n")
+        return sorted(found.values()) == sorted(one.machine.name for one in hosts)
 
     # The team's commands.
 
