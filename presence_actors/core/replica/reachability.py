@@ -159,6 +159,8 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
+        if promise.found_dead_ms is not None:
+            self._liveness.note_found_dead(promise.found_dead_ms, context.now)
         if promise.memory and promise.ready and is_level and not self.memory.is_settled:
             is_local = zone_of(sender) == zone_of(context.node)
             self.memory.note_peer(*promise.memory, context.now, is_local=is_local)

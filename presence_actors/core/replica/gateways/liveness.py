@@ -83,6 +83,8 @@ class GatewayLiveness:
         #: Those of `silent` that may be running, and when one of them was last found dead.
         self._hiding: set[NodeId] = set()
         self.found_dead_at, self.lost_at = LONG_AGO, WallMs(0)
+        #: When a peer found one dead. It is not passed on, so an echo prolongs nothing.
+        self._told_dead_at = LONG_AGO
         #: Those whose entries were given up in a silence, until they have had the time to announce
         #: them again. And when one was last found unable to.
         self._given_up: set[NodeId] = set()
@@ -214,7 +216,8 @@ class GatewayLiveness:
         """Return what is known of the gateways that can have clients. A beat lasts to the next."""
         heard = (one.at for one in self._contacts.values() if one.state is not PeerState.DEAD)
         heard_at = min(now.instant, min(heard, default=now.instant) + self._knobs.gateway_beat_ms)
-        return News(LONG_AGO if self._hiding else heard_at, self.found_dead_at)
+        found_dead_at = max(self.found_dead_at, self._told_dead_at)
+        return News(LONG_AGO if self._hiding else heard_at, found_dead_at)
 
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether a gateway can have no clients, because it has ended or lapsed."""
@@ -332,6 +335,16 @@ class GatewayLiveness:
         for gateway, seconds in awaited_s.items():
             if (one := self._contacts.get(gateway)) and one.state is PeerState.DEAD:
                 one.since = min(one.since, now.instant - 1_000 * seconds)
+
+    def found_dead_ms(self, now: Now) -> int | None:
+        """Return how long ago a silent gateway was found dead, if its clients may still return."""
+        age_ms = now.instant - self.found_dead_at
+        return age_ms if age_ms < self._knobs.lost_grace_ms else None
+
+    def note_found_dead(self, age_ms: int, now: Now) -> None:
+        """Take over a peer's finding. A replica that started after the death saw no silence."""
+        if self.found_dead_ms(now) is None:
+            self._told_dead_at = max(self._told_dead_at, now.instant - age_ms)
 
     def reports(self) -> list[GatewayReport]:
         """Return a report on each gateway, sorted, for the other replicas."""

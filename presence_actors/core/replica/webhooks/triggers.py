@@ -104,7 +104,7 @@ class Triggers:
         *,
         has_webhook: bool = True,
     ) -> None:
-        self._context, self._started = context, context.now.instant
+        self._context = context
         self._progress, self._armed = progress, progress.armed
         self._markers = markers
         self._news = news
@@ -289,10 +289,6 @@ class Triggers:
         armed, context = self._armed[key], self._context
         trace = Trace.NONE if _leave_of(armed).reason in _UNTRACED else Trace.LEFT
         own = None if key[1] == ALL else shard_of(Topic(key[0]), shards=context.shards)
-        if trace is Trace.NONE:
-            # This replica has not seen the silence of a gateway that died before it started.
-            lost_at = min(context.returns.last_loss(self._started, context.now), self._started)
-            news = News(news.heard_at, max(news.found_dead_at, lost_at))
         memory = context.reach.memory
         return context.returns.hold_of(armed.due, trace, own, news, memory, context.now)
 
