@@ -862,11 +862,7 @@ class Cluster:
         Raises:
             UsageError: The zone has no machine with this address, or Ray still has it.
         """
-        try:
-            return self._tell_actors("remove_machine", machine)
-        except Unavailable as error:
-            advice = "it may have run on a lost machine, so repeat this once Ray has restarted it"
-            raise Unavailable(what=f"{error}; {advice}", where="") from error
+        return self._tell_actors("remove_machine", machine)
 
     def open_shards(self) -> list[int]:
         """Let the shards that lack their records serve without them, and return those."""

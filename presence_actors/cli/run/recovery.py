@@ -14,7 +14,7 @@ import typer
 from presence_actors.cli.cluster_access import Address, Zone, attach, state_folder_of
 from presence_actors.cli.output import AsJson, print_json, report_unreached, say, stages, warn
 from presence_actors.config import ClusterConfig
-from presence_actors.errors import UsageError
+from presence_actors.errors import Unavailable, UsageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -228,8 +228,12 @@ def remove_machine(
     address: Address = None,
 ) -> None:
     """Declare a lost machine switched off for good, which ends the doubt about its users."""
-    cluster = attach(zone, address)
-    report_unreached(cluster.remove_machine(machine))
+    try:
+        cluster = attach(zone, address)
+        report_unreached(cluster.remove_machine(machine))
+    except Unavailable as error:
+        advice = "it may have run on a lost machine, so repeat this once Ray has restarted it"
+        raise Unavailable(what=f"{error}; {advice}", where="") from error
     grace_s = cluster.config.knobs.lost_grace_ms / 1_000
     say(f"machine {machine} is removed: its users leave unless they return within {grace_s:g} s")
 

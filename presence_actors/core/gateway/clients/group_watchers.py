@@ -14,7 +14,7 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.group_index import GroupIndex, Person
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import JITTER_MS
-from presence_actors.core.limits import GROUP_ROUND_MS
+from presence_actors.core.limits import BRIEF_STALL_MS, GROUP_ROUND_MS
 from presence_actors.core.shared.groups import group_topic
 from presence_actors.core.shared.lease import NEVER
 from presence_actors.core.vocabulary import GROUP, GroupCounts, Members, Window
@@ -23,6 +23,8 @@ __all__ = ["GroupWatchers"]
 
 #: A connection gets all frames of a round in one write, so this many are one unit of work.
 _WATCHERS_PER_WORK: Final = 16
+#: The time between rounds just after a stall, since its changes have waited already.
+_WAKING_ROUND_MS: Final = 250
 
 
 class _Audience:
@@ -118,7 +120,9 @@ class GroupWatchers:
         if scheduler.work <= 0:
             self.timer.wake()
         if self._round_at == NEVER and (groups.changed or self._due):
-            self._round_at = now.next_multiple(GROUP_ROUND_MS, after_ms=2 * JITTER_MS)
+            is_waking = self._gateway.stall_guard.is_waking(now.instant, after_ms=BRIEF_STALL_MS)
+            round_ms = _WAKING_ROUND_MS if is_waking else GROUP_ROUND_MS
+            self._round_at = now.next_multiple(round_ms, after_ms=2 * JITTER_MS)
         self.timer.wake(self._round_at)
 
     def _publish(self, index: GroupIndex, connections: list[ConnectionId]) -> None:
