@@ -807,7 +807,7 @@ MUTANTS: Final = (
     Mutant(
         "let a hidden member's change move the round of her group",
         _MEMBERS,
-        "now.next_multiple(GROUP_ROUND_MS, after_ms=2 * JITTER_MS)",
+        "now.next_multiple(round_ms, after_ms=2 * JITTER_MS)",
         "self._gateway.after(GROUP_ROUND_MS)",
         _GROUPS,
         "hiding",
