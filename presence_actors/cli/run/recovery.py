@@ -232,6 +232,8 @@ def remove_machine(
         cluster = attach(zone, address)
         report_unreached(cluster.remove_machine(machine))
     except Unavailable as error:
+        if "supervisor" not in error.where:
+            raise  # Ray itself does not answer.
         advice = "it may have run on a lost machine, so repeat this once Ray has restarted it"
         raise Unavailable(what=f"{error}; {advice}", where="") from error
     grace_s = cluster.config.knobs.lost_grace_ms / 1_000
