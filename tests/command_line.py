@@ -10,8 +10,6 @@ import pytest
 
 from presence_actors.cli import main
 
-__all__ = ["run_here"]
-
 
 def run_here(*words: str, **environment: str) -> subprocess.CompletedProcess[str]:
     out, err = StringIO(), StringIO()

@@ -26,8 +26,6 @@ from presence_actors.wire.stock.frames import Version
 from presence_actors.wire.stock.phoenix import PhoenixDialog
 from presence_actors.wire.stock.presence import Rooms
 
-__all__ = ["LOBBY", "NAMESPACE", "Line", "diff", "entry", "frames_of", "line", "snap"]
-
 NAMESPACE: Final = Namespace("default")
 LOBBY: Final = "room:lobby"
 

@@ -12,8 +12,6 @@ from presence_actors.wire.stock.supabase import SupabaseDialog
 from presence_actors.wire.validation import FrameRefused
 from tests.phoenix_wire import Line
 
-__all__ = ["ALICE", "LOBBY", "join_params", "line", "said", "verify"]
-
 LOBBY: Final = "realtime:lobby"
 ALICE: Final = Identity(Namespace("default"), UserId("alice"))
 

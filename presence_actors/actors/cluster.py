@@ -23,9 +23,10 @@ import ray
 from msgspec.structs import replace
 from ray.exceptions import RayError
 
+from presence_actors.actors import machine_checks
 from presence_actors.actors.backups.keeper import LAST_BACKUP_SECONDS
 from presence_actors.actors.backups.recall import recalled
-from presence_actors.actors.control import change_rules, machine_checks, preconditions
+from presence_actors.actors.control import change_rules, preconditions
 from presence_actors.actors.control.readiness import (
     READY_SECONDS,
     START_SECONDS,

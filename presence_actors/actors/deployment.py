@@ -16,8 +16,6 @@ from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Settings
 from presence_actors.errors import PresenceError, UsageError
 
-__all__ = ["Deployment", "deploy"]
-
 
 class Deployment(NamedTuple):
     """A zone that is, or is becoming, as wanted."""

@@ -23,8 +23,6 @@ from presence_actors.actors.settings import Settings
 from presence_actors.config import check_zone
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 
-__all__ = ["discover", "discover_again"]
-
 #: The URLs at which a zone's gateways listen, and its settings.
 _Found = tuple[list[str], Settings]
 

@@ -28,16 +28,6 @@ from presence_actors.core.replica.coverage import Coverage, shards_behind
 from presence_actors.core.views import GatewayView, HttpSessionsView
 from presence_actors.errors import Unavailable, UsageError
 
-__all__ = [
-    "Zones",
-    "drain",
-    "drain_zone",
-    "end_drain",
-    "end_zone_drain",
-    "require_another",
-    "wait_until_empty",
-]
-
 _POLL_SECONDS: Final = 0.25
 #: How long clients may take to disconnect after the last one was asked to move.
 _DISCONNECT_SECONDS: Final = 10.0

@@ -11,18 +11,16 @@ from typing import Any, Final
 
 from ray.exceptions import RayError
 
-from presence_actors.actors.control.machine_checks import MachineWatch
 from presence_actors.actors.control.stalls import START_MS, silent_nodes, unheard
 from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import Description, Machine, seat_of
+from presence_actors.actors.machine_checks import MachineWatch
 from presence_actors.actors.ray import actor_factory, head
 from presence_actors.actors.ray.actor_factory import in_thread
 from presence_actors.actors.ray.folders import Folders, Resident
 from presence_actors.actors.seats.process import exit_on_failure
 from presence_actors.actors.settings import Settings
 from presence_actors.core.instants import Instant
-
-__all__ = ["Errands", "take_back"]
 
 _log = logging.getLogger(__name__)
 

@@ -16,8 +16,6 @@ from typing import Any, Final, Self
 
 import msgspec
 
-__all__ = ["Portable", "repr_of_actors"]
-
 #: Ray unpickles in several threads, and msgspec can crash if two first use a type at once.
 _DECODING: Final = threading.Lock()
 

@@ -25,20 +25,6 @@ import msgspec
 
 from presence_actors.errors import UsageError
 
-__all__ = [
-    "IN_A_JOB",
-    "Installation",
-    "Release",
-    "is_temporary",
-    "keep_installed",
-    "print_installation",
-    "require_ray",
-    "require_wheel_installed",
-    "this_installation",
-    "this_release",
-    "version_mismatch",
-]
-
 _PACKAGES: Final = ("crdt", "presence_actors")
 _SOURCES: Final = (".py", ".js", ".html", ".css")
 _DIGEST_BYTES: Final = 4

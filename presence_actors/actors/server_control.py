@@ -24,8 +24,6 @@ from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.stored import Restored, ShardChanges
 from presence_actors.errors import PresenceError
 
-__all__ = ["ServerControl", "answering_calls"]
-
 _log = logging.getLogger(__name__)
 
 _SOCKET: Final = "control"

@@ -7,8 +7,6 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.replica.coverage import Coverage
 from presence_actors.core.views import HttpSessionsView
 
-__all__ = ["SEAT_SUBJECT", "ZONE_SUBJECT", "SeatState", "ZoneState"]
-
 #: The subjects of the inquiries. Other zones get an answer on the second.
 SEAT_SUBJECT: Final = "takeover seat"
 ZONE_SUBJECT: Final = "takeover zone"

@@ -19,8 +19,6 @@ from presence_actors.runtime.transports import (
     Request,
 )
 
-__all__ = ["AsyncTransport"]
-
 
 class _Pool:
     """The connections of one loop, and the number of transports that keep them open."""

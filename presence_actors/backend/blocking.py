@@ -28,8 +28,6 @@ from presence_actors.runtime.transports import (
 from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 
-__all__ = ["Backend", "backend_of"]
-
 
 def _blocking[**P, T](
     call: Callable[Concatenate[AsyncBackend, P], Awaitable[T]],

@@ -58,8 +58,6 @@ from presence_actors.signing.tokens import KEY_REMEDY, NameList, checked_profile
 from presence_actors.signing.webhooks import webhook_keys
 from presence_actors.wire.validation import FrameRefused, identifier
 
-__all__ = ["AsyncBackend", "Signer"]
-
 _Moment = int | str | dt.datetime | dt.timedelta
 
 #: The names in one URL. A gateway takes 40 kB, but a proxy often only 8 kB.

@@ -14,8 +14,6 @@ from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import Count, Diff, Err, Lag, Snap, StatusFrame, ViewFrame
 from presence_actors.errors import Unavailable
 
-__all__ = ["EventReader", "follow"]
-
 #: A gateway sends a beat every 2 s.
 _SILENCE_S: Final = 5.0
 #: A stream ends with its token, and is then resumed.

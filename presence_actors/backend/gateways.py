@@ -34,9 +34,6 @@ from presence_actors.wire.http_headers import (
 )
 from presence_actors.wire.validation import plain_value
 
-__all__ = ["Access", "Call", "Gateways", "RequestRefused", "base_urls"]
-
-
 #: After all gateways have failed, the pause before the next round doubles from this.
 _PAUSE_S: Final = 0.1
 _PAUSE_S_MAX: Final = 2.0

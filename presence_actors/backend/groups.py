@@ -14,8 +14,6 @@ from presence_actors.errors import UsageError
 from presence_actors.signing.names import names_in
 from presence_actors.wire.validation import FrameRefused, identifier
 
-__all__ = ["GroupCalls", "GroupMember", "GroupState"]
-
 #: How long a gateway may be silent while it loads a large group.
 _PATIENT_S: Final = 7.0
 #: A write gets a second more for each of this many members.

@@ -9,20 +9,6 @@ from presence_actors.core.attention import AttentionState
 from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 from presence_actors.runtime.transports import iterate
 
-__all__ = [
-    "Absent",
-    "Erasure",
-    "HttpSession",
-    "OccupiedRooms",
-    "OnlineCount",
-    "OnlineUsers",
-    "Privacy",
-    "RoomCount",
-    "RoomState",
-    "Trigger",
-    "Triggers",
-]
-
 
 class Absent(list[str]):
     """The users that are not known to be using a device.

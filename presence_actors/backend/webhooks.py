@@ -10,8 +10,6 @@ from presence_actors.core.vocabulary import UserStatus
 from presence_actors.errors import PresenceError
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["Back", "Gone", "Headers", "OtherNamespace", "StatusChange", "WebhookRefused", "read"]
-
 #: How far a request's time may be from ours, as in the libraries of Standard Webhooks.
 _TOLERANCE_S: Final = 300
 _TIMESTAMP_DIGITS_MAX: Final = 20

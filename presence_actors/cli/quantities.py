@@ -14,20 +14,6 @@ from typing import Final
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError
 
-__all__ = [
-    "parse_bits",
-    "parse_bytes",
-    "parse_choice",
-    "parse_count",
-    "parse_end",
-    "parse_rate",
-    "parse_share",
-    "parse_span",
-    "parse_switch",
-    "parse_whole",
-    "span_text",
-]
-
 _DIGITS: Final = r"\d+(?:_\d+)*"
 #: A comma only groups thousands. Otherwise 0,2 would be read as 2.
 _WHOLE: Final = rf"(?!0)\d+(?:[,_ ]\d{{3}})+|{_DIGITS}"

@@ -29,21 +29,6 @@ from presence_actors.wire.native_messages import check_values
 from presence_actors.wire.permit_claims import expiry_of
 from presence_actors.wire.validation import FrameRefused, identifier, plain_value, room_topic
 
-__all__ = [
-    "PermitRenewals",
-    "PermitSource",
-    "checked",
-    "group_of",
-    "intent_of",
-    "is_given",
-    "string_of",
-    "text_of",
-    "token_of",
-    "topic_of",
-    "user_of",
-]
-
-
 #: A permit, or a plain or async function that returns one.
 PermitSource = str | Callable[[], str | Awaitable[str]]
 

@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-__all__ = ["Batches"]
-
 
 @dataclass(eq=False)
 class _Batch[Item]:

@@ -116,8 +116,6 @@ from presence_actors.runtime.host import MachineHost
 from presence_actors.wire.permit_claims import expiry_of
 from presence_actors.wire.validation import USER
 
-__all__ = ["PresenceClient", "connect"]
-
 _log: Final = logging.getLogger(__name__)
 
 #: The most warnings that one client logs.

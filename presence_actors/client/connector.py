@@ -43,8 +43,6 @@ from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.wire import native, native_msgpack
 from presence_actors.wire.permit_claims import namespace_of
 
-__all__ = ["ENCODINGS", "Connector"]
-
 #: The supported frame encodings, each with the subprotocol that selects it.
 ENCODINGS: Final = {"json": native.SUBPROTOCOL, "msgpack": native_msgpack.SUBPROTOCOL}
 

@@ -41,32 +41,6 @@ from presence_actors.core.session.interface import (
 from presence_actors.core.vocabulary import Entry, Member, Quality, StatusFrame, UserStatus
 from presence_actors.errors import UsageError
 
-__all__ = [
-    "EVENTS_MAX",
-    "Connected",
-    "Count",
-    "Ended",
-    "Event",
-    "EventStream",
-    "GroupCounts",
-    "GroupEvent",
-    "Interrupted",
-    "Join",
-    "Lagging",
-    "Leave",
-    "Members",
-    "Message",
-    "Refused",
-    "RoomEvent",
-    "Snapshot",
-    "Status",
-    "Typing",
-    "Update",
-    "View",
-    "status_of",
-    "translate",
-]
-
 #: The most events buffered for one reader. On overflow all are dropped, and the next read raises.
 EVENTS_MAX: Final = 10_000
 

@@ -13,8 +13,6 @@ from presence_actors.core.session.requests import NAMES_PER_SUB_MAX
 from presence_actors.core.vocabulary import GROUP, ClientMessage, Member, Ok, Sub, Unsub, Window
 from presence_actors.errors import UsageError
 
-__all__ = ["Group", "GroupUses"]
-
 
 class Group:
     """A group that this client watches: its counts, and one window of its members.

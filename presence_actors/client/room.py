@@ -22,8 +22,6 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.errors import UsageError
 
-__all__ = ["Room", "Watch"]
-
 
 class ByName[Value](dict[str, Value]):
     """A dict by user name that accepts any canonically equivalent Unicode spelling in lookups."""

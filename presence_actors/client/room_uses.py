@@ -11,8 +11,6 @@ from presence_actors.client.room import Room
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import ClientMessage, KeyRange, Sub, Unlisten, Unset, Unsub
 
-__all__ = ["RoomUses"]
-
 
 class RoomUses:
     """The open `Room`s of a client, and those whose calls have yet to return."""

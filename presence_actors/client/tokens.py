@@ -8,8 +8,6 @@ from typing import Final
 from presence_actors.client.arguments import token_of
 from presence_actors.errors import LoggedOut
 
-__all__ = ["WAIT_MS_MAX", "Tokens"]
-
 #: How long an attempt waits for the function. The next attempt calls it again.
 WAIT_MS_MAX: Final = 10_000
 #: The same if there is an earlier token, with which the session is back within its grace period.

@@ -11,8 +11,6 @@ import msgspec
 from presence_actors.core.ids import NodeName, UserId
 from presence_actors.core.instants import WallMs
 
-__all__ = ["Latest", "LatestQuestion", "Refusal", "Webhook", "newest"]
-
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
     """Something that a gateway has refused, once or repeatedly."""

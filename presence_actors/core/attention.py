@@ -7,8 +7,6 @@ import msgspec
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 
-__all__ = ["Attention", "AttentionState"]
-
 
 class AttentionState(enum.StrEnum):
     """Whether a user is at a device."""

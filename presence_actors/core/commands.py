@@ -11,41 +11,6 @@ from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Amend, Intent, Window
 
-__all__ = [
-    "AccessCommand",
-    "AmendIntent",
-    "ChangeGroup",
-    "ChangeStatuses",
-    "CheckAccess",
-    "Choose",
-    "ClearActivity",
-    "Command",
-    "Explain",
-    "FindHidden",
-    "FindSources",
-    "Forget",
-    "GroupCommand",
-    "Hide",
-    "IntentCommand",
-    "Kick",
-    "ListMembers",
-    "Privacy",
-    "Publish",
-    "ReadGroup",
-    "ReadIntent",
-    "ReadPrivacy",
-    "Revoke",
-    "RevokeToken",
-    "SetActivity",
-    "ShareLastSeen",
-    "UserCommand",
-    "WalkCommand",
-    "WhenGone",
-    "Withdraw",
-    "http_session_id",
-    "http_session_name",
-]
-
 _HTTP_SESSION_PREFIX = "beat-"
 
 

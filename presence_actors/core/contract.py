@@ -28,8 +28,6 @@ from typing import Protocol
 
 import msgspec
 
-__all__ = ["DeadlineReached", "Rng"]
-
 
 class DeadlineReached(msgspec.Struct, frozen=True, tag=True):
     """The instant returned by `deadline()` was reached."""

@@ -32,8 +32,6 @@ from presence_actors.core.shared.clocks import PeerClocks
 from presence_actors.core.shared.placement import worker_beside
 from presence_actors.core.shared.returns import LONG_AGO
 
-__all__ = ["Detours"]
-
 #: A smaller zone has no third worker, and pays nothing.
 _WORKERS_MIN: Final = 3
 

@@ -27,30 +27,6 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 
-__all__ = [
-    "Answer",
-    "CloseClient",
-    "CommandResult",
-    "Confirmed",
-    "Deliver",
-    "Dial",
-    "Discard",
-    "GatewayEffect",
-    "LimitReached",
-    "Mark",
-    "Notify",
-    "NotifyGone",
-    "PassOn",
-    "PingSocket",
-    "ReplicaEffect",
-    "Report",
-    "RestoreResult",
-    "Save",
-    "Send",
-    "TopicAnswer",
-    "WorkerEffect",
-]
-
 
 class Send(msgspec.Struct, frozen=True, tag=True):
     """Send messages to a node, in one frame. The machines tolerate its loss."""

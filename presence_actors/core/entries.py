@@ -10,19 +10,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = [
-    "PROFILE_FIELD",
-    "Activities",
-    "Device",
-    "EntryStatus",
-    "IntentStatus",
-    "Meta",
-    "checksum_of",
-    "entry_ref",
-    "merge_patch",
-    "meta_size",
-]
-
 Meta = dict[str, object]
 Device = str
 #: {name: data}: what a user is doing.

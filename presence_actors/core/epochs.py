@@ -28,23 +28,6 @@ from presence_actors.core.entries import IntentStatus
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import decode_intent, encode_value
 
-__all__ = [
-    "AMENDMENT",
-    "ATTACHMENTS_MAX",
-    "attachment_of",
-    "entry_epoch",
-    "given_up_epoch",
-    "hidden_until",
-    "intent_epoch",
-    "is_given_up",
-    "is_same_resume",
-    "made_at",
-    "ordered_after",
-    "refuting_epoch",
-    "shown_time",
-    "turn_of",
-]
-
 # --- entries --------------------------------------------------------------------------------------
 
 _MOVE_MAX: Final = (1 << 32) - 1

@@ -20,28 +20,8 @@ from presence_actors.core.limits import (
     TRANSITIONS_SHOWN_MAX,
     TRIGGERS_EXPLAINED_MAX,
 )
-from presence_actors.core.triggers import ExplainedTrigger, Wait
+from presence_actors.core.trigger_views import ExplainedTrigger, Wait
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
-
-__all__ = [
-    "Cause",
-    "EntryState",
-    "ExplainedActivity",
-    "ExplainedEntry",
-    "ExplainedIntent",
-    "Explanation",
-    "HeldSession",
-    "Recorded",
-    "Restrictions",
-    "SeatHistory",
-    "SeatReport",
-    "Standing",
-    "StatusRule",
-    "StoredEntry",
-    "Transition",
-    "describe",
-    "explain",
-]
 
 # --- transitions, as gateways and workers record them ---------------------------------------------
 

@@ -15,8 +15,6 @@ import msgspec
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
 
-__all__ = ["GROUP", "Action", "Grants", "Names", "Permit", "Scope", "known_scopes"]
-
 _ROOM: Final = "room:"
 _USER: Final = "user:"
 #: Begins the topic by which permissions name a group.

@@ -10,8 +10,6 @@ import msgspec
 
 from presence_actors.core.ids import NodeName
 
-__all__ = ["HOMES", "ROUTE", "TO", "Home", "HomePlan", "Move", "Way", "label_of", "via_of"]
-
 #: Names share so many homes. That bounds every table, whatever clients send.
 HOMES: Final = 4_096
 #: The parameters of a socket's URL: one for a proxy to hash, and one that names the gateway.

@@ -9,35 +9,6 @@ wrong. A worker's node id is the origin of its stamps; a gateway's is the holder
 from functools import lru_cache
 from typing import Final, NewType
 
-__all__ = [
-    "BACKEND_USER",
-    "CONSOLE_USER",
-    "DEFAULT_NAMESPACE",
-    "SERVICE_USERS",
-    "ConnectionId",
-    "Namespace",
-    "NodeId",
-    "NodeName",
-    "RequestId",
-    "SessionId",
-    "ShardId",
-    "Topic",
-    "UserId",
-    "ZoneId",
-    "incarnation_of",
-    "is_newer",
-    "mint_node_id",
-    "name_of",
-    "room_name",
-    "short_name",
-    "shown_topic",
-    "started_wall",
-    "successor_of",
-    "unseen_topic",
-    "user_topic",
-    "zone_of",
-]
-
 #: Size of the caches of parsed node ids. Every message needs the parts of a few ids.
 _CACHE_SIZE: Final = 4096
 #: The last digits of an incarnation. One in 16 million of an earlier release has them by chance.

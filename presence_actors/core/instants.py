@@ -9,8 +9,6 @@ from typing import Final, NewType
 
 import msgspec
 
-__all__ = ["JITTER_MS", "Instant", "Now", "WallClock", "WallMs"]
-
 #: A smaller shift of the wall clock counts as drift, not as a step.
 _STEP_MS_MIN: Final = 100
 

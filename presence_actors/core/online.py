@@ -21,26 +21,8 @@ from msgspec.structs import asdict, replace
 from presence_actors.core import limits
 from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, room_name
 from presence_actors.core.instants import WallMs
-from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice, Wait
+from presence_actors.core.trigger_views import ListedTrigger, TriggerQuestion, TriggerSlice, Wait
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
-
-__all__ = [
-    "Occupant",
-    "OnlineCount",
-    "OnlinePage",
-    "RoomQuestion",
-    "RoomSlice",
-    "RoomWalk",
-    "RoomsPage",
-    "ShardWalk",
-    "Slice",
-    "SliceQuestion",
-    "Sources",
-    "TriggerWalk",
-    "TriggersPage",
-    "Walk",
-    "matches",
-]
 
 _Hash = Annotated[int, msgspec.Meta(ge=0)]
 #: The user of an entry in a room and, if the entry is in doubt, the last contact with it.

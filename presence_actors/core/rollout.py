@@ -20,22 +20,6 @@ import msgspec
 from presence_actors.core.ids import NodeName
 from presence_actors.core.views import HttpSessionsView
 
-__all__ = [
-    "Actor",
-    "Drain",
-    "MoveShards",
-    "Placement",
-    "Rest",
-    "Running",
-    "Start",
-    "Step",
-    "Stop",
-    "Undrain",
-    "Wait",
-    "next_step",
-    "pending",
-]
-
 
 class Actor(msgspec.Struct, frozen=True):
     """A process and its seats. Only the simulator has processes with one."""

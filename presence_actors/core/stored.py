@@ -10,16 +10,6 @@ from presence_actors.core.ids import ShardId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Custody, Keeper
 
-__all__ = [
-    "Restored",
-    "SessionNote",
-    "Sessions",
-    "ShardChanges",
-    "ShardKey",
-    "StoredRoll",
-    "StoredShard",
-]
-
 
 class ShardKey(NamedTuple):
     """A shard together with the number of shards, on which its set of users depends."""

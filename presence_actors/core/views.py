@@ -8,25 +8,6 @@ import msgspec
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
 
-__all__ = [
-    "AttachedView",
-    "AttachmentView",
-    "GatewayView",
-    "HttpSessionsView",
-    "NoticesView",
-    "PeerLag",
-    "ProcessSummary",
-    "ReplicaView",
-    "StuckTrigger",
-    "TriggersView",
-    "TroubleSummary",
-    "Unready",
-    "WorkerView",
-    "ZoneSummary",
-    "ZoneView",
-    "zone_lags",
-]
-
 #: Why a gateway should get no clients. `starting` also stands for too few shards or workers.
 Unready = Literal["starting", "draining", "unsteady", "lapsed"]
 
@@ -46,7 +27,7 @@ class StuckTrigger(msgspec.Struct, frozen=True):
 
     namespace: str
     id: str
-    #: A `core.triggers.Wait`.
+    #: A `core.trigger_views.Wait`.
     waits_for: str
 
 

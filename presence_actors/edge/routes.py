@@ -47,7 +47,7 @@ from presence_actors.edge.http import (
     online,
     queries,
     schemas,
-    triggers,
+    trigger_routes,
 )
 from presence_actors.edge.http.calls import EVENTS, Api, Call
 from presence_actors.edge.http.cors import CorsPolicy
@@ -67,8 +67,6 @@ from presence_actors.edge.stock.broadcasts import Broadcasts
 from presence_actors.edge.stock.endpoints import PhoenixEndpoint, SupabaseEndpoint
 from presence_actors.edge.stock.longpoll import LongPoll, Polled
 from presence_actors.wire import http_bodies
-
-__all__ = ["ROUTES", "Endpoints", "bind_routes", "document", "upgrade_checks"]
 
 
 class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
@@ -483,37 +481,37 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
     ApiRoute(
         "PUT /v1/triggers/{trigger}",
         "Have one webhook posted once a user has left a room or is offline, or a room is empty.",
-        {200: ("The trigger is saved.", triggers.TriggerSet)} | _USUAL | _errors(413),
+        {200: ("The trigger is saved.", trigger_routes.TriggerSet)} | _USUAL | _errors(413),
         details=f"A namespace can have {TRIGGERS_PER_SHARD_MAX:,} armed triggers in each shard, "
         f"and {TRIGGERS_PER_TARGET_MAX:,} with the same user and room. More get `too_many`.",
         scope=Scope.TRIGGER,
         body=http_bodies.TriggerBody,
-        handler=triggers.set_trigger,
+        handler=trigger_routes.set_trigger,
     ),
     ApiRoute(
         "DELETE /v1/triggers/{trigger}",
         "Cancel a trigger. Give the user and the room with which it was set.",
-        {200: ("The trigger is not armed.", triggers.TriggerCancelled)} | _USUAL,
+        {200: ("The trigger is not armed.", trigger_routes.TriggerCancelled)} | _USUAL,
         scope=Scope.TRIGGER,
         query=_TRIGGER_NAMES,
-        handler=triggers.cancel,
+        handler=trigger_routes.cancel,
     ),
     ApiRoute(
         "PUT /v1/triggers/{trigger}/back",
         "Have one webhook posted once a user is in a room or uses a device, or a room has anybody.",
-        {200: ("The trigger is saved.", triggers.BackSet)} | _USUAL | _errors(413),
+        {200: ("The trigger is saved.", trigger_routes.BackSet)} | _USUAL | _errors(413),
         details="It counts against the same limits as the other triggers.",
         scope=Scope.TRIGGER,
         body=http_bodies.BackBody,
-        handler=triggers.set_back,
+        handler=trigger_routes.set_back,
     ),
     ApiRoute(
         "DELETE /v1/triggers/{trigger}/back",
         "Cancel such a trigger. Give the user and the room with which it was set.",
-        {200: ("The trigger is not armed.", triggers.TriggerCancelled)} | _USUAL,
+        {200: ("The trigger is not armed.", trigger_routes.TriggerCancelled)} | _USUAL,
         scope=Scope.TRIGGER,
         query=_TRIGGER_NAMES,
-        handler=triggers.cancel_back,
+        handler=trigger_routes.cancel_back,
     ),
     ApiRoute(
         "GET /v1/triggers",
@@ -535,7 +533,7 @@ _TABLE: Final[tuple[ApiRoute | RawRoute | SocketRoute, ...]] = (
             Parameter("limit", schemas.LIMIT, "Triggers per page."),
             Parameter("page", schemas.PLACE, "The value of `next` in the previous page."),
         ),
-        handler=triggers.page,
+        handler=trigger_routes.page,
     ),
     # HTTP sessions.
     ApiRoute(

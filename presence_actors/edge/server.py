@@ -50,8 +50,6 @@ from presence_actors.wire.http_headers import CONSOLE_HEADER, TIME_HEADER
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["EdgeServer", "Handler", "Pool", "http_log"]
-
 _log = logging.getLogger(__name__)
 
 

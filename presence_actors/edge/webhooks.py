@@ -24,8 +24,6 @@ from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["WebhookSender", "body_of"]
-
 _log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 15.0

@@ -15,8 +15,6 @@ from typing import Final, Self
 
 import msgspec
 
-__all__ = ["KEYS_MAX", "SECRET_SIZE_MIN", "ClusterSecret", "fingerprint_of"]
-
 SECRET_SIZE_MIN: Final = 16
 #: The new and the old link secret.
 KEYS_MAX: Final = 2

@@ -14,8 +14,6 @@ import msgspec
 
 from presence_actors.core.ids import NodeName, zone_of
 
-__all__ = ["Inquiries", "is_inquiry"]
-
 _log = logging.getLogger(__name__)
 
 #: The first byte of an inquiry. MessagePack never uses it, so no frame of a machine starts with it.

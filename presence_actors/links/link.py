@@ -39,25 +39,6 @@ from presence_actors.links.handshake import (
     read_refusal,
 )
 
-__all__ = [
-    "DATA",
-    "FROM_PARTNER",
-    "HELLO",
-    "TO_PARTNER",
-    "FrameArrived",
-    "FrameReader",
-    "LinkClosed",
-    "LinkEffect",
-    "LinkLimits",
-    "LinkMachine",
-    "LinkOpened",
-    "LinkPeer",
-    "LinkState",
-    "WriteBytes",
-    "frame",
-]
-
-
 _KIB = 1024
 _MIB = 1024 * 1024
 

@@ -7,8 +7,6 @@ its leases. Marks are not delayed by this, since the state machines watch for si
 
 from typing import Final
 
-__all__ = ["Patience"]
-
 #: A timer that fires less late than this shows no starvation.
 _LATE_MS_MIN: Final = 250
 #: A handshake waits for a core several times, at both ends.

@@ -14,8 +14,6 @@ from presence_actors.runtime.transports import (
     finish,
 )
 
-__all__ = ["api_root", "base_url", "gateway_url", "get"]
-
 _SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
 #: A public file of every gateway, which an app at the same address is unlikely to have.
 _LANDMARK: Final = "/v1/presence.d.ts"

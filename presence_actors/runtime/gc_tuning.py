@@ -14,8 +14,6 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["collect_in_slices", "collector_paused", "tune_collector"]
-
 _THRESHOLDS: Final = (5_000, 1_000, 100)
 #: A server collects after this growth. New objects that replace old ones are no growth, so it also
 #: collects at an interval.

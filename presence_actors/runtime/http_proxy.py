@@ -18,8 +18,6 @@ from urllib.parse import urlsplit
 if TYPE_CHECKING:
     from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 
-__all__ = ["bypass_proxy", "proxy_for", "via_proxy"]
-
 _log: Final = logging.getLogger(__name__)
 
 #: Entries that count as part of ``NO_PROXY``.

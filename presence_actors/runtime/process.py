@@ -7,8 +7,6 @@ import signal
 from pathlib import Path
 from typing import Final
 
-__all__ = ["ENDING_SIGNALS", "lower_kill_priority", "raise_descriptor_limit"]
-
 #: The signals that ask for an orderly stop. Closing a terminal is one, except under `nohup`.
 ENDING_SIGNALS: Final = frozenset(
     {signal.SIGINT, signal.SIGTERM}

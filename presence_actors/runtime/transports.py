@@ -23,17 +23,6 @@ import yarl
 from presence_actors.errors import InvariantBroken
 from presence_actors.runtime.http_proxy import proxy_for
 
-__all__ = [
-    "BlockingTransport",
-    "NotConnected",
-    "Reply",
-    "Request",
-    "Transport",
-    "finish",
-    "iterate",
-]
-
-
 CONNECT_S: Final = 3.0
 #: How long an idle connection is used. A NAT or a firewall forgets it without telling either end.
 IDLE_S: Final = 15.0

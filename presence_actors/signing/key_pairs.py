@@ -11,8 +11,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_pem
 
-__all__ = ["RSA_BITS_MIN", "private_key"]
-
 #: RFC 7518, section 3.3.
 RSA_BITS_MIN: Final = 2048
 _KEY_RULE: Final = f"RSA with {RSA_BITS_MIN} bits or more, P-256 or Ed25519"

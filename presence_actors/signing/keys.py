@@ -10,14 +10,6 @@ from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_key, public_form
 from presence_actors.signing.slips import slip_in
 
-__all__ = [
-    "KEY_BYTES_MIN",
-    "SECRET_ALGORITHM",
-    "check_secret",
-    "signing_key",
-    "usual_reading",
-]
-
 SECRET_ALGORITHM: Final = "HS256"  # noqa: S105  # a name, not a secret
 #: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
 KEY_BYTES_MIN: Final = 32

@@ -11,8 +11,6 @@ from typing import Final
 from presence_actors.core.limits import ID_CHARACTERS_MAX
 from presence_actors.errors import UsageError
 
-__all__ = ["NAMES_STEP", "Exact", "Name", "Prefix", "names_in", "require_plain", "revoked_as"]
-
 NAMES_STEP: Final = "see CHANGELOG.md#write-patterns-as-prefixes"
 
 

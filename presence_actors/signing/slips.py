@@ -7,8 +7,6 @@ or causes a warning, but is no reason to refuse a key. `js/server/keys.js` has t
 import re
 from typing import Final
 
-__all__ = ["slip_in", "slip_in_token_key"]
-
 _SLIPS: Final = {
     rb"""(["']).*\1$""": "has quotes around it; remove them",
     rb".*\\n": r"has \n in place of a line break; write a real one, or none at the end",

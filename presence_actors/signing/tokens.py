@@ -36,18 +36,6 @@ from presence_actors.wire.validation import (
     with_whole_characters,
 )
 
-__all__ = [
-    "KEY_REMEDY",
-    "OPEN_PREFIX",
-    "OPEN_SERVER_PREFIX",
-    "PERMIT_CHARACTERS_MAX",
-    "TOKEN_CHARACTERS_MAX",
-    "NameList",
-    "checked_profile",
-    "mint",
-    "mint_permit",
-]
-
 #: The prefix of a user's token in development mode.
 OPEN_PREFIX: Final = "dev:"
 #: The prefix of an app server's token in development mode. Grants every scope.

@@ -18,8 +18,6 @@ from presence_actors.errors import ConfigError
 from presence_actors.runtime.operator_files import plain_key
 from presence_actors.signing.slips import slip_in
 
-__all__ = ["KEY_ADVICE", "signature", "webhook_keys"]
-
 #: The conventional prefix of a base64-encoded secret.
 _PREFIX: Final = b"whsec_"
 _ANY_CASE_PREFIX: Final = re.compile(b"^" + _PREFIX, re.IGNORECASE | re.MULTILINE)

@@ -25,17 +25,6 @@ from presence_actors.storage.errors import FileDamaged
 from presence_actors.storage.folders import replace_durably, sync_folder
 from presence_actors.storage.tables import decode_roll
 
-__all__ = [
-    "BackupHome",
-    "HomeFailed",
-    "Listing",
-    "fetched",
-    "is_url",
-    "kind_of",
-    "open_place",
-    "stored_at",
-]
-
 _TIME: Final = "%Y%m%dT%H%M%S.%fZ"
 _SUFFIX: Final = ".sqlite"
 #: {scheme: the extra of this package that installs its driver}.

@@ -22,8 +22,6 @@ import msgspec
 from presence_actors.core.ids import NodeId, name_of
 from presence_actors.storage.folders import make_folder
 
-__all__ = ["Claim", "claimed", "keep_claim", "read_claims"]
-
 _TOUCH_SECONDS: Final = 10.0
 #: Linux's `FS_IOC_GETVERSION`. Two new volumes give out the same numbers, but other generations.
 _GET_GENERATION: Final = 0x80087601

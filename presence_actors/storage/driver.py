@@ -21,8 +21,6 @@ from presence_actors.core.stored import ShardKey
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.storage.worker_disk import WorkerDisk
 
-__all__ = ["DiskDriver", "DiskInfo"]
-
 _log = logging.getLogger(__name__)
 
 #: After this many slow periods without progress, the worker starts without its file.

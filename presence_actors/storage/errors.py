@@ -7,8 +7,6 @@ from typing import Final
 
 from presence_actors.errors import PresenceError, UsageError
 
-__all__ = ["DiskError", "FileDamaged", "FileLocked", "FileTooNew", "translated_errors"]
-
 #: `SQLITE_ERROR` means that a table or a column is missing.
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _PRIMARY_CODE: Final = 0xFF

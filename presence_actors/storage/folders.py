@@ -5,8 +5,6 @@ import os
 from pathlib import Path
 from typing import Final
 
-__all__ = ["make_folder", "replace_durably", "sync_folder"]
-
 _OWNER_ONLY: Final = 0o700
 
 

@@ -10,8 +10,6 @@ from presence_actors.storage.folders import make_folder, replace_durably
 from presence_actors.storage.record_file import RecordFile
 from presence_actors.storage.worker_disk import delete_record_file, files_of_zone, traces_of_loss
 
-__all__ = ["FileName", "add_file", "has_served", "list_files", "read_file", "remove_file"]
-
 
 class FileName(NamedTuple):
     """Identifies a file. Two machines that share a folder list equal names."""

@@ -13,8 +13,6 @@ from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileLocked, FileTooNew, translated_errors
 from presence_actors.storage.record_file import opened_to_read
 
-__all__ = ["FolderUse", "use_of", "zones_in"]
-
 #: A worker's file, one that was moved or restored, or one that was set aside.
 _RECORDS: Final = re.compile(r"([a-z0-9-]+)\.w\d+(\.\w+)*\.sqlite([.\w]*\.(damaged|missing)-\w+Z)?")
 #: A worker without records deletes its file, so all else that a run leaves behind counts too.

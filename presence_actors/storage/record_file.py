@@ -20,15 +20,6 @@ from presence_actors.storage import tables
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, translated_errors
 from presence_actors.storage.folders import replace_durably
 
-__all__ = [
-    "Content",
-    "RecordFile",
-    "opened_to_read",
-    "parts_of",
-    "read_content",
-    "require_readable",
-]
-
 _MAGIC: Final = b"SQLite format 3\0"
 _OWNER_ONLY: Final = 0o600
 

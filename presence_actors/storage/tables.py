@@ -42,23 +42,6 @@ from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTI
 from presence_actors.runtime.gc_tuning import collector_paused
 from presence_actors.storage.errors import FileDamaged, FileTooNew
 
-__all__ = [
-    "MIGRATIONS",
-    "decode_roll",
-    "delete_shard",
-    "encode_roll",
-    "is_current",
-    "is_empty",
-    "migrate",
-    "read_roll",
-    "read_shard",
-    "require_all_in",
-    "shard_keys",
-    "version_of",
-    "write_changes",
-    "write_roll",
-]
-
 # The schema and its versions.
 #
 # Users keep these files for years. Never edit a migration: append one, describe it in

@@ -43,8 +43,6 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 
-__all__ = ["WorkerDisk", "delete_record_file", "files_of_zone", "path_of", "traces_of_loss"]
-
 _log = logging.getLogger(__name__)
 
 _SUFFIX: Final = ".sqlite"

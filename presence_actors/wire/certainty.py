@@ -8,8 +8,6 @@ from msgspec.structs import asdict
 
 from presence_actors.core.vocabulary import StatusFrame
 
-__all__ = ["with_certain"]
-
 
 class _WithCertain(StatusFrame, frozen=True, tag="status", kw_only=True):
     certain: bool

@@ -12,8 +12,6 @@ from presence_actors.core.vocabulary import ClientMessage, ErrorCode, ServerMess
 from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "retry_event", "retry_later_stream"]
-
 #: The heartbeat. A comment would be hidden by `EventSource`, and an event without a name would
 #: reach every `onmessage`.
 BEAT: Final = b"event: beat\ndata: {}\n\n"

@@ -55,41 +55,6 @@ from presence_actors.wire.validation import (
     wall_of_seconds,
 )
 
-__all__ = [
-    "STATUSES_OF_MANY",
-    "TOKEN_ID_CHARACTERS_MAX",
-    "ActivityBody",
-    "BackBody",
-    "BlocksBody",
-    "HeartbeatBody",
-    "IntentBody",
-    "IntentChangeBody",
-    "IntentsBody",
-    "LastSeenFor",
-    "PresenceBody",
-    "PrivacyBody",
-    "RevocationBody",
-    "TriggerBody",
-    "activity_of",
-    "back_of",
-    "blocks_of",
-    "change_of",
-    "decode_body",
-    "duration_ms_of",
-    "heartbeat_of",
-    "intent_of",
-    "is_ref",
-    "kick_text",
-    "presence_of",
-    "ref_of",
-    "revocation_of",
-    "session_named",
-    "statuses_of",
-    "trigger_of",
-    "watcher_of",
-    "without_mark",
-]
-
 LastSeenFor = Literal["everybody", "nobody"]
 
 STATUSES_OF_MANY: Final = ("online", "away", "dnd")

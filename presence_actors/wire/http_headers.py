@@ -7,16 +7,6 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.validation import FrameRefused, wall_of_seconds
 
-__all__ = [
-    "CONSOLE_HEADER",
-    "COST_HEADER",
-    "DEADLINE_HEADER",
-    "ISSUED_BEFORE_HEADER",
-    "MADE_HEADER",
-    "TIME_HEADER",
-    "time_in",
-]
-
 #: In each response: the gateway's clock, in milliseconds since 1970.
 TIME_HEADER: Final = "Presence-Time"
 #: In a list for the scope `presence:explain`: how many full slices it has read. A console paces

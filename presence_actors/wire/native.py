@@ -27,16 +27,6 @@ from presence_actors.wire.native_messages import (
 )
 from presence_actors.wire.validation import LONE_SURROGATE, FrameRefused, is_representable
 
-__all__ = [
-    "NAMESPACE_PARAMETER",
-    "SUBPROTOCOL",
-    "NativeAdapter",
-    "decode_client",
-    "decode_server",
-    "encode_client",
-    "encode_server",
-]
-
 SUBPROTOCOL: Final = "presence.v1.json"
 #: In the URL of a socket, it names the namespace of the token that will follow.
 NAMESPACE_PARAMETER: Final = "ns"

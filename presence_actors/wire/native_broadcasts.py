@@ -8,8 +8,6 @@ from presence_actors.core.vocabulary import MessageFrame
 from presence_actors.wire.native_messages import check_values
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["message_frame"]
-
 
 def message_frame(said: Said) -> MessageFrame | None:
     """Return the frame of a broadcast, or None unless both encodings can carry its payload."""

@@ -20,15 +20,6 @@ from presence_actors.wire.native_messages import (
 )
 from presence_actors.wire.validation import FrameRefused, is_representable
 
-__all__ = [
-    "SUBPROTOCOL",
-    "MsgpackAdapter",
-    "decode_client",
-    "decode_server",
-    "encode_client",
-    "encode_server",
-]
-
 SUBPROTOCOL: Final = "presence.v1.msgpack"
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

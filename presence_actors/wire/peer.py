@@ -26,35 +26,8 @@ from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import Detour, PeerMessage, RollCall, Segment
 from presence_actors.core.online import RoomQuestion, RoomSlice, Slice, SliceQuestion
-from presence_actors.core.triggers import TriggerQuestion, TriggerSlice
+from presence_actors.core.trigger_views import TriggerQuestion, TriggerSlice
 from presence_actors.errors import RemoteProtocolError, VersionRefused
-
-__all__ = [
-    "INTRODUCED",
-    "REFUSALS_SUBJECT",
-    "ROOMS_SUBJECT",
-    "SLICE_SUBJECT",
-    "SUBJECT",
-    "TRIGGERS_SUBJECT",
-    "VERSION",
-    "VERSIONS",
-    "WEBHOOKS_SUBJECT",
-    "Reporter",
-    "answer_latest_question",
-    "answer_question",
-    "answer_room_question",
-    "answer_slice_question",
-    "answer_trigger_question",
-    "decode_frame",
-    "decode_latest",
-    "decode_report",
-    "decode_slice",
-    "encode_frame",
-    "encode_latest_question",
-    "encode_question",
-    "encode_slice_question",
-]
-
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.

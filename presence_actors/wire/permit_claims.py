@@ -8,8 +8,6 @@ import msgspec
 from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.instants import WallMs
 
-__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_legacy_key", "is_permit", "namespace_of"]
-
 PERMIT_AUDIENCE: Final = "presence-permit"
 #: Later than any real `exp`, and small enough to convert to milliseconds.
 _EXPIRY_S_MAX: Final = 10**11

@@ -4,8 +4,6 @@ from typing import Final, Literal
 
 import msgspec
 
-__all__ = ["is_unanswered_message", "may_be_message", "may_be_ping"]
-
 #: The first byte of a binary broadcast of Supabase.
 _USER_PUSH: Final = b"\x03"
 

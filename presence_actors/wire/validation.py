@@ -30,33 +30,6 @@ from presence_actors.core.limits import (
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.errors import PresenceError
 
-__all__ = [
-    "LONE_SURROGATE",
-    "ROOM",
-    "SECONDS_MAX",
-    "SECONDS_MIN",
-    "USER",
-    "FrameRefused",
-    "activity_name",
-    "check_activity",
-    "check_event",
-    "check_exact",
-    "check_json",
-    "check_profile",
-    "checked_activities",
-    "identifier",
-    "is_representable",
-    "json_error_reason",
-    "plain_text",
-    "plain_value",
-    "room_topic",
-    "split_watched",
-    "user_id",
-    "wall_of_seconds",
-    "with_whole_characters",
-]
-
-
 #: The message for a string that UTF-8 cannot encode.
 LONE_SURROGATE: Final = (
     r"a string has half of a surrogate pair, such as \ud83d; write both halves, or the character"

@@ -4,10 +4,10 @@ from msgspec.msgpack import encode
 
 from crdt import LWWMap, Row, VersionVector
 from presence_actors.core.replica.records.erasure import receipt
-from presence_actors.core.shared import groups, rules, triggers
+from presence_actors.core.shared import groups, rules, trigger_records
 from presence_actors.core.shared import rules as markers
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
-from presence_actors.core.triggers import Outcome
+from presence_actors.core.trigger_views import Outcome
 from presence_actors.core.values import (
     Goodbye,
     IntentValue,
@@ -152,9 +152,9 @@ CHANGES_WITH_HIDINGS = [
     )
 ]
 #: The same version with a trigger for a leave, an `offline` and an empty room, and an ended one.
-_SET = triggers.TriggerValue(set_at=AT, after_ms=15_000, zone="a")
+_SET = trigger_records.TriggerValue(set_at=AT, after_ms=15_000, zone="a")
 _ARMED = [
-    triggers.armed(triggers.trigger_key("default", *names), AT + 1, _SET)
+    trigger_records.armed(trigger_records.trigger_key("default", *names), AT + 1, _SET)
     for names in (
         ("seat-1", "eve", "room:table"),
         ("shift/2", "eve", None),
@@ -162,7 +162,7 @@ _ARMED = [
         ("seat-0", "007", "room:table"),
     )
 ]
-_POSTED = triggers.ended(_ARMED[3], Outcome.ACCEPTED, AT + 15_009, "left", AT + 5)
+_POSTED = trigger_records.ended(_ARMED[3], Outcome.ACCEPTED, AT + 15_009, "left", AT + 5)
 CHANGES_WITH_TRIGGERS = [
     ShardChanges(
         KEY,
@@ -177,13 +177,13 @@ CHANGES_WITH_TRIGGERS = [
 
 
 #: The same version with the progress of triggers: she is gone, is there, and was there at a stop.
-ABSENCE = triggers.Absence(AT + 9_000, AT + 5_000, "timeout", AT + 5, jumped_ms=4_000)
+ABSENCE = trigger_records.Absence(AT + 9_000, AT + 5_000, "timeout", AT + 5, jumped_ms=4_000)
 CHANGES_WITH_PROGRESS = [
     ShardChanges(
         KEY,
         [
-            triggers.progress_row(
-                triggers.progress_key(trigger.key), AT + 9_000, absence, heard_at=heard_at
+            trigger_records.progress_row(
+                trigger_records.progress_key(trigger.key), AT + 9_000, absence, heard_at=heard_at
             )._replace(stamp=(AT << 16) + n, origin=W0)
             for n, (trigger, absence, heard_at) in enumerate(
                 zip(_ARMED, (ABSENCE, None, None), (None, None, AT + 9_000), strict=False)
@@ -218,10 +218,10 @@ CHANGES_WITH_ARRIVALS = [
         KEY,
         [
             record("eve", "intent", AT + 1, QUIET_HOURS),
-            triggers.armed(
-                triggers.trigger_key("default", "call-1", "eve", "room:table", is_back=True),
+            trigger_records.armed(
+                trigger_records.trigger_key("default", "call-1", "eve", "room:table", is_back=True),
                 AT + 1,
-                triggers.TriggerValue(set_at=AT, zone="a"),
+                trigger_records.TriggerValue(set_at=AT, zone="a"),
             )._replace(stamp=(AT << 16) + 2, origin=W0),
         ],
         VersionVector({W0: (AT << 16) + 2}),

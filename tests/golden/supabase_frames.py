@@ -14,8 +14,6 @@ from presence_actors.wire.stock.frames import Version
 from tests.phoenix_wire import Line
 from tests.supabase_wire import LOBBY, join_params, line, said
 
-__all__ = ["CLIENT_V2", "SERVER_BINARY", "encoded", "server_frames"]
-
 #: Frames of version 2: join_ref, ref, topic, event, payload.
 CLIENT_V2: Final[dict[str, list[object]]] = {
     "join": ["1", "1", LOBBY, "phx_join", join_params(presence={"key": "tab-1", "enabled": True})],

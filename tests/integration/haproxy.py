@@ -9,8 +9,6 @@ from tests.integration.nginx import program
 from tests.project_files import ROOT
 from tests.test_documents import blocks
 
-__all__ = ["run_haproxy"]
-
 _START_SECONDS = 20
 
 

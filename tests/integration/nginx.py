@@ -15,8 +15,6 @@ import pytest
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.quick_zone import QuickZone
 
-__all__ = ["below_prefix", "program", "run_nginx", "self_signed"]
-
 _DOCUMENTS: Final = Path(__file__).parents[2] / "docs"
 _START_SECONDS: Final = 20
 #: The rest of the configuration, with writable paths.

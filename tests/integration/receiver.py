@@ -10,8 +10,6 @@ import msgspec
 from aiohttp import web
 from standardwebhooks import Webhook, WebhookVerificationError
 
-__all__ = ["WebhookReceiver"]
-
 
 class WebhookReceiver:
     """Receives and records webhook requests.

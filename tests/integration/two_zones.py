@@ -13,8 +13,6 @@ from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
 from tests.stories.stage import REAL_KNOBS
 
-__all__ = ["TwoZones", "two_zones"]
-
 #: The Ray processes that a cluster cannot run without.
 _ESSENTIAL_PROCESSES = ("gcs_server", "raylet")
 

@@ -15,8 +15,6 @@ from tests.model.parts import Gateway, Incarnation, Message, Rules, Spans
 from tests.model.sameness import canonical
 from tests.model.world import World
 
-__all__ = ["Exploration", "Scope", "explore", "play", "shrink", "wander"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:

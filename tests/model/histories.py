@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from tests.model.explore import Scope
 from tests.model.parts import Spans
 
-__all__ = ["HISTORIES", "LACKING", "OVERSLEPT", "RESTORED", "UNREFUTED", "History"]
-
 #: A very long horizon, so that garbage collection cannot hide a violation that must clear quickly.
 _LONG: Final = Spans(horizon=12, retention=24)
 

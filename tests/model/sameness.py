@@ -6,8 +6,6 @@ from typing import Final
 from tests.model.parts import TICK, Message, Replica, Row
 from tests.model.world import World
 
-__all__ = ["canonical"]
-
 _AGED: Final = -10_000
 
 

@@ -14,7 +14,7 @@ _WORKER: Final = "presence_actors/core/replica/worker.py"
 _NOTIFICATIONS: Final = "presence_actors/core/replica/webhooks/notifications.py"
 _TRIGGERS: Final = "presence_actors/core/replica/webhooks/triggers.py"
 _PROGRESS: Final = "presence_actors/core/replica/webhooks/progress.py"
-_LANES: Final = "presence_actors/core/replica/lanes.py"
+_LANES: Final = "presence_actors/core/replica/webhooks/lanes.py"
 _COUNTS: Final = "tests/simulation/test_trigger_progress.py"
 _SLOW_APP: Final = "tests/simulation/test_slow_receiver.py"
 _OWED: Final = "tests/simulation/test_owed_webhooks.py"
@@ -1399,7 +1399,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "look for a trigger's room in the default namespace",
-        "presence_actors/core/shared/triggers.py",
+        "presence_actors/core/shared/trigger_records.py",
         "{key[0].partition('/')[0]}/{room}",
         "default/{room}",
         _PROMISE,
@@ -1447,8 +1447,8 @@ MUTANTS: Final = (
     ),
     Mutant(
         "answer the call for a trigger before the save",
-        "presence_actors/core/replica/trigger_orders.py",
-        "self._confirmations.hold(answer, attachment.gather_answer)",
+        "presence_actors/core/replica/machine.py",
+        "self.confirmations.hold(answer, attachment.gather_answer)",
         "attachment.gather_answer(answer)",
         _SEATS,
         "cannot_lose",
@@ -1519,7 +1519,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "trust the progress that an earlier release has left",
-        "presence_actors/core/shared/triggers.py",
+        "presence_actors/core/shared/trigger_records.py",
         "return WallMs(max(old, default=0))",
         "return WallMs(0)",
         _COUNTS,
@@ -1567,7 +1567,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "take a trigger that was given up as no longer owed",
-        "presence_actors/core/shared/triggers.py",
+        "presence_actors/core/shared/trigger_records.py",
         " or trigger_in(record).outcome == _GIVEN_UP",
         "",
         _OWED,

@@ -7,7 +7,7 @@ from presence_actors.cli.act.rendering import explanation_lines
 from presence_actors.core.commands import Choose, Forget, WhenGone
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.grants import Names
-from presence_actors.core.replica import trigger_orders
+from presence_actors.core.replica.webhooks import trigger_orders
 from presence_actors.core.shared.rules import is_on
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, Set
 from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, one_node, table_of

@@ -11,8 +11,8 @@ from presence_actors.core.events import NoticeAnswered, RestoreRequested
 from presence_actors.core.replica import disk_writer
 from presence_actors.core.replica.persistence import batches_by_shard
 from presence_actors.core.shared.rules import is_on
-from presence_actors.core.shared.triggers import ended
-from presence_actors.core.triggers import TriggerQuestion
+from presence_actors.core.shared.trigger_records import ended
+from presence_actors.core.trigger_views import TriggerQuestion
 from presence_actors.core.vocabulary import Bye, Set
 from tests.long_runs import seeds
 from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, one_node, table_of

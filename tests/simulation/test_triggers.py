@@ -8,7 +8,7 @@ from presence_actors.config import parse_duration
 from presence_actors.core.commands import Choose, Forget, Kick, Revoke, WhenGone
 from presence_actors.core.effects import Notify, NotifyGone
 from presence_actors.core.limits import TRIGGER_AFTER_MS_MAX, TRIGGER_STUCK_MS
-from presence_actors.core.replica import trigger_orders
+from presence_actors.core.replica.webhooks import trigger_orders
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.shared.rules import is_on
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub

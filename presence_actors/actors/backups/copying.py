@@ -27,7 +27,7 @@ from presence_actors.core.replica.records.erasure import is_receipt
 from presence_actors.core.replica.records.retention import records_to_restore
 from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.shared.rules import TRIGGER, is_marker, is_on, is_trigger
-from presence_actors.core.shared.triggers import without_progress
+from presence_actors.core.shared.trigger_records import without_progress
 from presence_actors.core.stored import Restored, ShardChanges, StoredRoll, StoredShard
 from presence_actors.core.values import NOTIFIED_KEY
 from presence_actors.errors import Unavailable, UsageError
@@ -37,16 +37,6 @@ from presence_actors.storage.moving import add_file
 from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
 from presence_actors.storage.tables import is_empty
 from presence_actors.storage.worker_disk import files_of_zone
-
-__all__ = [
-    "Service",
-    "count_webhooks",
-    "leave_in_folder",
-    "read_backup",
-    "require_replaceable",
-    "restore",
-    "write_backup",
-]
 
 _PARTIAL: Final = ".partial-backup-"
 

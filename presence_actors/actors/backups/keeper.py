@@ -27,8 +27,6 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.storage.backup_home import BackupHome, HomeFailed, Listing, fetched, stored_at
 from presence_actors.storage.tables import decode_roll, encode_roll
 
-__all__ = ["LAST_BACKUP_SECONDS", "BackupKeeper"]
-
 _log = logging.getLogger(__name__)
 
 #: The pause between two rounds: while writes wait for one, after a failure, and otherwise.

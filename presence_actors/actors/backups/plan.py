@@ -14,8 +14,6 @@ from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import WallMs
 from presence_actors.storage.backup_home import Listing
 
-__all__ = ["EVERY_MS", "KEPT_MS", "Shards", "Task", "next_task", "outdated"]
-
 EVERY_MS: Final = 3_600_000
 _DAY_MS: Final = 24 * EVERY_MS
 #: No backup outlasts this, unless it is the newest. A forgotten user is gone from all by then.

@@ -16,8 +16,6 @@ from presence_actors.storage.backup_home import BackupHome, HomeFailed, Listing
 from presence_actors.storage.errors import FileDamaged
 from presence_actors.storage.tables import decode_roll
 
-__all__ = ["in_daemon", "recalled"]
-
 #: A start waits this long for the backups, and then serves what it has.
 _LOOK_SECONDS: Final = 10.0
 

@@ -17,19 +17,6 @@ from presence_actors.errors import UsageError
 from presence_actors.links.cluster_secret import ClusterSecret, fingerprint_of
 from presence_actors.runtime.tcp import is_loopback
 
-__all__ = [
-    "EXPOSED_RAY",
-    "fixed_difference",
-    "require_choices",
-    "require_coexistence",
-    "require_meant_to_close",
-    "require_no_split",
-    "require_nodes",
-    "require_same_tokens",
-    "require_stand_ins",
-    "require_upgradable",
-]
-
 EXPOSED_RAY: Final = (
     "Ray has no token, so whoever reaches it can run code and read the keys: start it with "
     "RAY_AUTH_MODE=token, or pass --trusted-network (see CHANGELOG.md#protect-ray-and-the-links)"

@@ -13,8 +13,6 @@ from msgspec.structs import replace
 from presence_actors.actors.directory import Machine
 from presence_actors.core.instants import Instant
 
-__all__ = ["Fitness"]
-
 #: A failed check is repeated after the first span, and each further one after twice as long.
 _AGAIN_MS: Final = (15_000, 60_000)
 #: A node waits this long for the check of the machine that has its file, and then starts elsewhere.

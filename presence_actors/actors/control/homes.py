@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 from presence_actors.core.homes import HOMES, Home, Move
 from presence_actors.core.ids import NodeName
 
-__all__ = ["HomePlanner", "Placed"]
-
 #: A gateway may have this share more than the mean, or so many clients.
 _SLACK: Final = 0.2
 _SLACK_CLIENTS: Final = 10

@@ -19,8 +19,6 @@ from presence_actors.core.homes import Home, HomePlan, Way
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 
-__all__ = ["ROUND_MS", "Leveller", "Shed"]
-
 #: How often to call `Leveller.plan`.
 ROUND_MS: Final = 15_000
 #: The clients of a round leave over this time, so that they are back before the next count.

@@ -12,8 +12,6 @@ from presence_actors.config import ClusterConfig, SocketLibrary
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 
-__all__ = ["LevellingRounds"]
-
 _log = logging.getLogger(__name__)
 
 

@@ -45,8 +45,6 @@ from presence_actors.core.rollout import (
 from presence_actors.core.shared.placement import Wish, awaited, is_free_to_restart, is_free_to_stop
 from presence_actors.core.views import GatewayView
 
-__all__ = ["DRAIN_REASON", "Reconciler"]
-
 #: Distinguishes the drains of a change from an operator's.
 DRAIN_REASON: Final = "this gateway is being replaced"
 #: An actor that is silent for this long is stopped without a drain, if it has to go.

@@ -8,8 +8,6 @@ import msgspec
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError
 
-__all__ = ["resized", "sized_for"]
-
 _REPLICAS: Final = ClusterConfig().replicas
 #: A rolling restart needs a second node.
 _NODES_MIN: Final = 2

@@ -16,16 +16,6 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.shared.placement import worker_beside
 
-__all__ = [
-    "AWAY_MS_MAX",
-    "Homes",
-    "Move",
-    "is_lost_to_most",
-    "next_move",
-    "sound_machines",
-    "urgent_moves",
-]
-
 #: How long a worker runs on another machine before that machine becomes its home.
 AWAY_MS_MAX: Final = 600_000
 #: The same if Ray has drained its home, which is gone for good unless it only reboots.

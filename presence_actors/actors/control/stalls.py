@@ -11,8 +11,6 @@ from presence_actors.actors.control.supervision import Supervision
 from presence_actors.actors.directory import LeaseAnswer, Machine
 from presence_actors.core.instants import Instant
 
-__all__ = ["START_MS", "silent_nodes", "unheard"]
-
 #: Longer than a lease, so its clients have been told to leave. A restart costs them nothing more.
 _HUNG_MS: Final = 20_000
 #: The code is installed before a node is created, so this is only for its process.

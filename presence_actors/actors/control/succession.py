@@ -19,8 +19,6 @@ from presence_actors.actors.directory import Machine
 from presence_actors.actors.settings import Settings
 from presence_actors.core.instants import Instant
 
-__all__ = ["Succession"]
-
 
 class Succession:
     """Compares the machines with those that a supervisor was made for."""

@@ -19,8 +19,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.runtime.gateway_urls import api_root, base_url
 from presence_actors.runtime.transports import BlockingTransport, Request, finish
 
-__all__ = ["WayFinder", "find_routes"]
-
 _log = logging.getLogger(__name__)
 
 #: The routes to try for each entry of the proxy, and at most while an entry has none.

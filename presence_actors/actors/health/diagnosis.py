@@ -28,24 +28,9 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TRIGGER_STUCK_MS
-from presence_actors.core.triggers import describe_unposted, describe_wait
+from presence_actors.core.trigger_views import describe_unposted, describe_wait
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo
-
-__all__ = [
-    "Trouble",
-    "TroubleKind",
-    "diagnose",
-    "end_of_run",
-    "listed",
-    "notes_of",
-    "restart_wait",
-    "seconds",
-    "unposted_triggers",
-    "unread_records",
-    "unsaved_records",
-    "utc_text",
-]
 
 #: A supervisor calls each actor at least every 15 s.
 _SUPERVISOR_SILENCE_MS: Final = 35_000

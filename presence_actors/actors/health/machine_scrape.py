@@ -15,8 +15,6 @@ from presence_actors.actors.health.survey import Survey
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.links.inquiries import Inquiries
 
-__all__ = ["MachineScrape"]
-
 #: The inquiry for the readings that a gateway's inspection lacks. Its body names a machine.
 _SUBJECT: Final = "edge readings"
 #: The metrics with the label `seat` that others observe.

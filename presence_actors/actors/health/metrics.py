@@ -26,8 +26,6 @@ from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.runtime.timers import Ticker
 
-__all__ = ["METRICS", "PREFIX", "Reading", "families", "of_edge", "of_seat", "of_survey"]
-
 PREFIX: Final = "presence_"
 
 #: {name without `PREFIX`: help}. A name that ends in `_total` is a counter.

@@ -21,8 +21,6 @@ from presence_actors.edge.server import Handler, http_log
 from presence_actors.errors import UsageError
 from presence_actors.runtime.tcp import is_loopback
 
-__all__ = ["Address", "MetricsServer"]
-
 _log = logging.getLogger(__name__)
 
 #: How long a scrape waits for a seat's answer, unless that is more than half of the scrape's time.

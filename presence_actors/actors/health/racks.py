@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 from presence_actors.actors.health.diagnosis import seconds
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 
-__all__ = ["Aftermath", "RackVerdict", "judge_racks"]
-
 #: A lease of this length leaves an operator the time to act. Whoever sets it has chosen service
 #: over certainty, and needs no warning that marks stay.
 _LONG_LEASE_MS: Final = 600_000

@@ -5,8 +5,6 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-__all__ = ["cpu_wait_ms", "oom_score_adj", "throttled_ms"]
-
 _PROC: Final = Path("/proc")
 _CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
 #: The key in `cpu.stat` of control groups v2 and v1, and its units in a millisecond.

@@ -11,8 +11,6 @@ from presence_actors.core.views import (
     ZoneSummary,
 )
 
-__all__ = ["summary_of"]
-
 
 def summary_of(survey: Survey) -> ZoneSummary:
     """Return the summary of a zone."""

@@ -12,15 +12,6 @@ import psutil
 from presence_actors.errors import UsageError
 from presence_actors.runtime.tcp import is_loopback
 
-__all__ = [
-    "bracketed",
-    "external_address",
-    "free_ports",
-    "is_wildcard",
-    "local_host",
-    "public_host",
-]
-
 #: {wildcard host: the loopback address of the same family}.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # compared, not bound
 _ROUTES: Final = Path("/proc/net")

@@ -21,8 +21,6 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.storage.claims import Claim, read_claims
 from presence_actors.storage.errors import DiskError
 
-__all__ = ["Folders", "Resident"]
-
 _log = logging.getLogger(__name__)
 
 #: How long a search waits for its machines, and a step of a move for an actor.

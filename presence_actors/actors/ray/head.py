@@ -14,19 +14,6 @@ from presence_actors.actors.ray.actor_factory import in_thread
 from presence_actors.actors.settings import Settings
 from presence_actors.errors import Unavailable
 
-__all__ = [
-    "DirectoryRecord",
-    "FailedRelease",
-    "failed_release",
-    "forget_roll",
-    "has_no_records",
-    "is_wanted",
-    "note_failed",
-    "note_roll",
-    "note_wanted",
-    "roll_of",
-]
-
 _DIRECTORY: Final = "directory"
 _ROLL: Final = "roll"
 #: Stands for the roll of a zone that has stopped without records.

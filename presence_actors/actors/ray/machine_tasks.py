@@ -22,19 +22,6 @@ from presence_actors.storage.errors import DiskError, FileLocked
 from presence_actors.storage.other_zones import FolderUse, use_of
 from presence_actors.storage.worker_disk import path_of
 
-__all__ = [
-    "MachineLogs",
-    "carry_files",
-    "collect_files",
-    "copy_file",
-    "has_served",
-    "is_ray_exposed",
-    "move_file",
-    "others_with",
-    "require_machines",
-    "uses_of",
-]
-
 
 def require_machines(config: ClusterConfig) -> None:
     """Raise `UsageError` if no machine has the label that the configuration asks for."""

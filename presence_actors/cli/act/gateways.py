@@ -30,24 +30,6 @@ if TYPE_CHECKING:
     from presence_actors.actors.local.state_folder import StateFolder
     from presence_actors.client import PresenceClient
 
-__all__ = [
-    "Gateways",
-    "KeyFile",
-    "LocalZone",
-    "Namespace",
-    "Token",
-    "Url",
-    "connected",
-    "find_gateways",
-    "find_key",
-    "get_from_any",
-    "get_topic",
-    "mint_token",
-    "names_gateways",
-    "no_gateway",
-    "token_factory",
-]
-
 KEY_VARIABLE: Final = "PRESENCE_JWT_KEY"
 URL_VARIABLE: Final = "PRESENCE_URL"
 _DEFAULT_URL: Final = "ws://127.0.0.1:4000"

@@ -14,8 +14,6 @@ from rich.style import Style
 from presence_actors.cli.output import clean, table
 from presence_actors.core.vocabulary import Entry
 
-__all__ = ["Listing", "clock", "entries_table", "format_meta"]
-
 _GAP: Final = "  "
 _HEAD: Final = Style(bold=True)
 

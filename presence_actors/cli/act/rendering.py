@@ -29,15 +29,9 @@ from presence_actors.client import (
 from presence_actors.core.attempts import Refusal, Webhook
 from presence_actors.core.explanation import EntryState, ExplainedEntry, Explanation, Transition
 from presence_actors.core.ids import zone_of
-from presence_actors.core.triggers import Outcome, Wait, describe_wait
+from presence_actors.core.trigger_views import Outcome, Wait, describe_wait
 from presence_actors.core.vocabulary import Entry
 
-__all__ = [
-    "event_fields",
-    "explanation_lines",
-    "line_of",
-    "statuses_table",
-]
 #: The characters of a ref that tell the sessions of one user apart in the history.
 _REF_CHARACTERS: Final = 6
 _OUTCOMES: Final[dict[str, str]] = {

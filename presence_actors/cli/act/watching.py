@@ -14,8 +14,6 @@ from presence_actors.core.grants import Scope
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.wire.validation import FrameRefused, identifier
 
-__all__ = ["backend_with", "watching"]
-
 #: The statuses at the start, and the later events.
 _Watch = tuple[list[Status], AsyncIterator[Event]]
 

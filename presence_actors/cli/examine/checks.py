@@ -50,8 +50,6 @@ from presence_actors.runtime.tcp import is_loopback
 from presence_actors.runtime.transports import BlockingTransport, Reply, Request, finish
 from presence_actors.wire.native import SUBPROTOCOL
 
-__all__ = ["Check", "Level", "check_ports", "check_socket", "check_survey", "privacy_check"]
-
 _MB: Final = 10**6
 #: Below this, a worker's next save may fail.
 _DISK_BYTES_MIN: Final = 100 * _MB

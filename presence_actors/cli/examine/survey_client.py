@@ -39,8 +39,6 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gateway_urls import base_url, get
 from presence_actors.runtime.http_proxy import bypass_proxy
 
-__all__ = ["find_survey", "merge"]
-
 #: The time for a gateway's own work and the network, on top of its wait for the other seats.
 _MARGIN_SECONDS: Final = 0.1
 #: The same with `--url`, where the way may be long and no Ray can answer instead.

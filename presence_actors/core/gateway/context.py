@@ -13,8 +13,6 @@ from presence_actors.core.shared.lease import StallGuard
 from presence_actors.core.shared.returns import GatewayReturns
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
-__all__ = ["Context"]
-
 
 class Context:
     """Collects the effects of all parts of a gateway in one order."""

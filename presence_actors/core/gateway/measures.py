@@ -5,8 +5,6 @@ import msgspec
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.shared.histogram import Histogram
 
-__all__ = ["GatewayMeasures"]
-
 
 class GatewayMeasures(msgspec.Struct, frozen=True, kw_only=True):
     """Complements `GatewayView`."""

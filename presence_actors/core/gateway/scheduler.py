@@ -18,8 +18,6 @@ from presence_actors.core import limits
 from presence_actors.core.instants import Instant
 from presence_actors.core.shared.lease import NEVER, StallGuard, Timer
 
-__all__ = ["Scheduler", "Sweeps"]
-
 _SLICES_PER_TICK: Final = 8
 
 

@@ -18,8 +18,6 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import GRACE_ATTEMPTS_MAX
 
-__all__ = ["GatewayState"]
-
 
 class GatewayState(Context):
     """The one object that every handler gets. The tables in it see it only as a `Context`."""

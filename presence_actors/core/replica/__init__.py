@@ -8,13 +8,11 @@ imports from one above it.
   compares them with another zone's.
 * One replica: `machine`.
 * Its steps: `writer` writes rows and publishes changes. `reachability` decides when the replica is
-  synced and which nodes are silent, and `departure` when it may go. `trigger_orders` sets and
-  cancels triggers.
+  synced and which nodes are silent, and `departure` when it may go.
 * Its neighbours and records: `peers`, `gateways` and `records`; for explanations, `row_history`.
 * Which files a start must find: `witnesses`, and `roll` with the rule.
 * What app servers are told: `webhooks`.
-* What all parts share: `context`, `store` with the two maps and the clock, and the worker's `lanes`
-  for webhooks.
+* What all parts share: `context`, and `store` with the two maps and the clock.
 
 A change must keep the machine contract and invariants A3 to A10 of ARCHITECTURE.md. They are tested
 in `tests/unit/core/replica`, `tests/property` and `tests/simulation`.

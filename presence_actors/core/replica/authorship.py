@@ -57,7 +57,7 @@ from presence_actors.core.shared.rules import (
     is_trigger,
     marker_in,
 )
-from presence_actors.core.shared.triggers import absence_in, nameless_in, trigger_in
+from presence_actors.core.shared.trigger_records import absence_in, nameless_in, trigger_in
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -69,9 +69,6 @@ from presence_actors.core.values import (
     decode_notified,
     entry_status,
 )
-
-__all__ = ["Authorship"]
-
 
 #: The number of (sender, reason) pairs remembered, so that each is reported once.
 _REPORTED_MAX: Final = 256

@@ -7,11 +7,8 @@ from presence_actors.core.effects import ReplicaEffect, Send
 from presence_actors.core.ids import NodeId, NodeName, ShardId
 from presence_actors.core.instants import Now
 from presence_actors.core.messages import PeerMessage, Reach
-from presence_actors.core.replica.lanes import Lanes
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.returns import WorkerReturns
-
-__all__ = ["Context"]
 
 
 @dataclass(slots=True)
@@ -31,8 +28,6 @@ class Context:
     reach: Reach
     #: The rule for lost clients, with what the zone's gateways have told this worker.
     returns: WorkerReturns
-    #: The places for the requests of webhooks, which all replicas of the worker share.
-    lanes: Lanes = field(default_factory=Lanes)
     #: The number of shards in the cluster.
     shards: int = 1
     #: What the next tick returns.

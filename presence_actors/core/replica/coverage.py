@@ -15,8 +15,6 @@ from presence_actors.core.instants import Now
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.machine import ReplicaMachine
 
-__all__ = ["Coverage", "coverage_of", "shards_behind"]
-
 _Vector = dict[Origin, Stamp]
 
 

@@ -29,8 +29,6 @@ from presence_actors.core.shared.placement import (
     serving_replicas,
 )
 
-__all__ = ["Departure", "Membership", "membership_of"]
-
 
 class Membership(NamedTuple):
     """The workers with a replica of one shard."""

@@ -33,8 +33,6 @@ from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.stored import ShardChanges, ShardKey
 
-__all__ = ["DiskWriter", "SavedUpTo", "changes_since"]
-
 _NOTHING_SEEN: Final = VersionVector()
 #: The pause after a purge, in multiples of its duration, and after one that failed.
 _PURGE_PAUSE: Final = 19

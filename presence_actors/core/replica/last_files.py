@@ -14,8 +14,6 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import FileEnd
 from presence_actors.core.stored import StoredShard
 
-__all__ = ["ends_of", "lacks_a_file"]
-
 
 def ends_of(shards: Iterable[StoredShard], zone: ZoneId, knobs: Knobs) -> list[FileEnd]:
     """Return how each stored shard of a zone ends, if its replica was synced."""

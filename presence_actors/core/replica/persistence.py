@@ -38,10 +38,8 @@ from presence_actors.core.replica.records.retention import outdated_intents
 from presence_actors.core.replica.witnesses import Witnesses
 from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 from presence_actors.core.shared.rules import is_marker
-from presence_actors.core.shared.triggers import home_of, progress_in_file
+from presence_actors.core.shared.trigger_records import home_of, progress_in_file
 from presence_actors.core.stored import Sessions, ShardKey, StoredShard
-
-__all__ = ["Persistence", "batches_by_shard"]
 
 
 class Persistence:

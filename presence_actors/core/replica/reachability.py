@@ -34,8 +34,6 @@ from presence_actors.core.replica.peers.gossip import Gossip, Peer
 from presence_actors.core.shared.cursors import is_departed
 from presence_actors.core.shared.returns import ShardMemory
 
-__all__ = ["Orphans", "Reachability", "Readiness"]
-
 
 class Readiness:
     """Decides when a replica is synced: by a ready peer, or because no peer can know more."""

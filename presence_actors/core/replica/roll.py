@@ -23,8 +23,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from presence_actors.core.ids import NodeId, ShardId, incarnation_of, name_of
 from presence_actors.core.messages import Claim, Custody, FoundFile, Keeper
 
-__all__ = ["Roll", "keeper_of"]
-
 #: The digits of an incarnation that are its start, in which the ids of a worker's replicas differ.
 _START_DIGITS = 12
 

@@ -18,7 +18,7 @@ from presence_actors.core.ids import NodeId, Topic, name_of, started_wall
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.store import MergeResult
-from presence_actors.core.replica.webhook_log import WebhookLog
+from presence_actors.core.replica.webhooks.attempt_log import WebhookLog
 from presence_actors.core.replica.webhooks.user_rows import ACCEPTED, DISPUTED
 from presence_actors.core.shared.rules import Markers, is_rule
 from presence_actors.core.shared.transition_ring import TransitionRing
@@ -33,8 +33,6 @@ from presence_actors.core.values import (
     decode_notified,
     entry_status,
 )
-
-__all__ = ["RowHistory"]
 
 _ENDS: Final[dict[str, Cause]] = {
     LeaveReason.KICKED: Cause.KICKED,

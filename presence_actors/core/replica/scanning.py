@@ -24,8 +24,6 @@ from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.values import INTENT_KEY, entry_intent, overdue_since, stays_visible
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["scan", "scan_rooms"]
-
 
 def scan(store: ShardStore, reach: Reach, question: SliceQuestion, wall: WallMs) -> Slice:
     """Return the statuses that a subscriber without blocks would get, unless they are `offline`."""

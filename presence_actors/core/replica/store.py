@@ -42,9 +42,6 @@ from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta, Gossip
 from presence_actors.core.shared.cursors import has_other_incarnation, is_departed, is_stale
 from presence_actors.errors import InvariantBroken
 
-__all__ = ["Interest", "MergeResult", "OriginResync", "ShardStore"]
-
-
 _EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
 _DURABLE_PERIOD: Final = pack_stamp(5_000, 0)

@@ -26,8 +26,6 @@ from presence_actors.core.messages import Claim, Custody, Keeper, RollCall
 from presence_actors.core.replica.roll import Roll, keeper_of
 from presence_actors.core.stored import StoredRoll
 
-__all__ = ["COPIES", "Witnesses"]
-
 #: The number of files that a confirmed write is in, if that many can save.
 COPIES: Final = 2
 #: A keeper that has been unheard for this long has been done without.

@@ -14,8 +14,6 @@ from presence_actors.core.session.interface import Resolve, Say, SessionEffect
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, TOO_MANY_PENDING
 from presence_actors.core.vocabulary import Activity, Err, ErrorCode, Ok
 
-__all__ = ["ACTIVITY_ID", "DeviceActivities"]
-
 #: The id of each frame of this module. Only one is unanswered at a time.
 ACTIVITY_ID: Final = "activity"
 

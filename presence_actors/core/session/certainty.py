@@ -13,8 +13,6 @@ from presence_actors.core.session.groups import Groups
 from presence_actors.core.session.interface import SessionEffect, Tell
 from presence_actors.core.session.presence_state import PresenceState
 
-__all__ = ["Certainty", "Link"]
-
 
 class Link(enum.Enum):
     """What a client knows of its connection."""

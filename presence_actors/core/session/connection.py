@@ -27,9 +27,6 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 
-__all__ = ["PROBE_MS", "Handshake", "Heartbeat", "Reaction", "ReconnectPolicy"]
-
-
 #: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
 _QUICK_MS_MAX: Final = 1_000
 #: The timeout for a welcome. It doubles with each round through all gateways, because gateways are

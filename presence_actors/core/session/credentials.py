@@ -20,8 +20,6 @@ from presence_actors.core.session.interface import (
 )
 from presence_actors.core.vocabulary import Err, ErrorCode, Ok, Pong, ShowPermit
 
-__all__ = ["AGAIN_MS", "NO_OWNER", "Permits", "ServerClock", "TokenRefresh", "again_jitter_ms"]
-
 #: With less validity left, no refresh is tried. The next connection sends a new token.
 _REMAINING_MS_MIN: Final = 500
 #: How long restated requests wait for permits. It leaves most of the grace period.

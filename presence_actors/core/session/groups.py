@@ -36,8 +36,6 @@ from presence_actors.core.vocabulary import (
     Window,
 )
 
-__all__ = ["GROUP_ID_PREFIX", "Groups"]
-
 #: Begins the id of each frame of this module.
 GROUP_ID_PREFIX: Final = "g"
 

@@ -25,51 +25,6 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 
-__all__ = [
-    "LISTEN",
-    "AppAsked",
-    "AppMoved",
-    "CloseConnection",
-    "ConnectDelayed",
-    "ConnectFailed",
-    "ConnectionLost",
-    "ConnectionOpened",
-    "CountHappened",
-    "FetchPermit",
-    "GroupHappened",
-    "InterruptionHappened",
-    "JoinHappened",
-    "LagHappened",
-    "LeaveHappened",
-    "LogoutReported",
-    "MessageCame",
-    "OpenConnection",
-    "PermitFetched",
-    "PermitOffered",
-    "PermitsReleased",
-    "Phase",
-    "Presence",
-    "RefreshAsked",
-    "RefreshFailed",
-    "RefusalHappened",
-    "Resolve",
-    "Say",
-    "ServerSent",
-    "SessionEffect",
-    "SessionEnded",
-    "SessionEvent",
-    "SessionView",
-    "SnapshotCame",
-    "StatusHappened",
-    "Tell",
-    "TellIntent",
-    "TypingHappened",
-    "UpdateHappened",
-    "ViewHappened",
-    "WelcomeHappened",
-]
-
-
 # --- events ---------------------------------------------------------------------------------------
 
 

@@ -118,9 +118,6 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.errors import InvariantBroken
 
-__all__ = ["SessionMachine"]
-
-
 #: A deadline handled later than this means that the client stalled, and may have unread frames.
 _LATE_MS: Final = 20
 #: The minimum delay before a temporarily refused request is sent again.

@@ -39,8 +39,6 @@ from presence_actors.core.vocabulary import (
     typing_in,
 )
 
-__all__ = ["ID_PREFIX", "Messages"]
-
 #: Begins the id of each frame of this module.
 ID_PREFIX: Final = "m"
 

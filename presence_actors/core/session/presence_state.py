@@ -49,8 +49,6 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["REASON_UNKNOWN", "PresenceState"]
-
 _USER: Final = "user:"
 
 #: The leave reason of an entry that is missing from a snapshot. The entry ended while this client

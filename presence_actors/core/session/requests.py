@@ -42,15 +42,6 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = [
-    "NAMES_PER_SUB_MAX",
-    "REQUESTS_PENDING_MAX",
-    "TOO_MANY_PENDING",
-    "Request",
-    "Requests",
-    "in_parts",
-]
-
 Request = Set | Patch | Unset | Sub | Unsub | Intent | Amend
 
 #: The maximum number of unanswered requests. Further ones fail at once with `too_many`.

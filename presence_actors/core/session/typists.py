@@ -7,8 +7,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.session.interface import Presence, TypingHappened
 from presence_actors.core.vocabulary import TYPING, Speak
 
-__all__ = ["TYPISTS_MAX", "Keystrokes", "Typists", "typing_message"]
-
 #: A typist is announced this often, and shown for this long. The difference allows for delays.
 _REPEAT_MS: Final = 3_000
 _SHOWN_MS: Final = 5_000

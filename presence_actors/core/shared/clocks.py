@@ -24,8 +24,6 @@ from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of, starte
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Roster, Timing, Worker
 
-__all__ = ["PeerClocks"]
-
 #: A peer's quickest message sets its offset, which then ages by 1 ms in this many. Otherwise our
 #: own stall would make our next message look late, or drift would hide a lag.
 _AGEING: Final = 64

@@ -10,8 +10,6 @@ What the states mean for a watcher is decided by `core.gateway.upstream.health.d
 from enum import Enum, auto
 from typing import Final
 
-__all__ = ["Finding", "PeerState", "ShardState"]
-
 
 class Finding(Enum):
     """What a message or a timer has shown about a peer, or about a shard's replica."""

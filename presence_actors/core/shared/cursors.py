@@ -29,25 +29,6 @@ from presence_actors.core.ids import NodeName, ShardId, is_newer, name_of, start
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import KeyRange
 
-__all__ = [
-    "after_changes",
-    "complete_until",
-    "departed_in",
-    "has_other_incarnation",
-    "is_departed",
-    "is_stale",
-    "mark_of",
-    "mark_of_range",
-    "read_cursor",
-    "read_mark",
-    "replaced_origins",
-    "superseded_since",
-    "with_forgotten",
-    "without_dead",
-    "write_cursor",
-    "write_shard_cursor",
-]
-
 #: The origins, the newest stamp of each, and per vector its shards and (index, offset) pairs.
 type _Plain = tuple[list[bytes], list[int], list[tuple[list[int], list[tuple[int, int]]]]]
 _DECODER = msgspec.msgpack.Decoder(_Plain)

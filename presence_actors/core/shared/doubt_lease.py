@@ -32,16 +32,6 @@ from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Lease, Refusal, Roster
 
-__all__ = [
-    "MACHINES_MIN",
-    "HeldLease",
-    "Tally",
-    "Terms",
-    "Testimony",
-    "terms_by_gateway",
-    "with_leases",
-]
-
 #: A smaller zone cannot spare a machine and keep a majority.
 MACHINES_MIN: Final = 3
 #: For the gateway's last frames. Clocks get a further hundredth of the lease for their drift.

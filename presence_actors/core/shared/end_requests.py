@@ -34,18 +34,6 @@ from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import LeaveReason, decode_end
 
-__all__ = [
-    "EndRequest",
-    "end_request_of",
-    "end_request_row",
-    "end_requests_for",
-    "end_requests_in",
-    "is_end_request",
-    "is_goodbye",
-    "matching_end_request",
-    "restated_kick",
-]
-
 #: Session ids cannot contain control characters (`wire.validation`).
 _MARK: Final = "\x1fdismissed"
 

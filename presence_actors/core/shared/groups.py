@@ -16,8 +16,6 @@ from crdt import Origin, Row, Stamp
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.shared.rules import ALL, MEMBER
 
-__all__ = ["DECLARED", "declared_row", "group_in", "group_topic", "key_in", "member_row"]
-
 DECLARED: Final = "declared"
 
 

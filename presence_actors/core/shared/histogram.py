@@ -5,8 +5,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["BOUNDS_MS", "Histogram"]
-
 #: The inclusive upper bounds of the buckets. One more bucket takes all longer delays.
 BOUNDS_MS: Final = (2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 60_000)
 

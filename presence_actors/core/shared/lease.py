@@ -15,9 +15,6 @@ from typing import Protocol
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BRIEF_STALL_MS
 
-__all__ = ["NEVER", "LeaseTable", "StallGuard", "Timer"]
-
-
 #: Fewer stale items are not worth rebuilding the heap.
 _STALE_ITEMS = 64
 _AT_ONCE = Instant(-sys.maxsize)

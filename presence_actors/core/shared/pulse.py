@@ -16,8 +16,6 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import JITTER_MS, Instant, Now
 
-__all__ = ["Pulse", "pulse_ms_of"]
-
 #: (the number of workers above which a pulse applies, that pulse).
 _PULSES: Final = ((150, 500), (75, 250), (16, 125))
 #: Fewer slots save wake-ups, and more keep each tick short.

@@ -16,9 +16,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["FULL_RETRY_MS", "MinuteQuota", "OverLimit", "RateLimiter", "TokenBucket", "size_of"]
-
-
 #: The size of a broadcast beyond its strings: a frame and a list item.
 _OVERHEAD_BYTES = 32
 #: Shorter waits are rounding errors, which would refuse the last request of a burst.

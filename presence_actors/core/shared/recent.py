@@ -18,9 +18,6 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.shared.rules import Markers
 
-__all__ = ["Recent", "without_tokens"]
-
-
 #: A JWT or the token of a console, or the start of one.
 _TOKEN: Final = re.compile(r"(?:eyJ[\w-]{8}|console\.\d{10})[\w.-]*", re.ASCII)
 

@@ -33,8 +33,6 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.messages import Attach, Body, Operations, Segment
 
-__all__ = ["Outbox", "Stream"]
-
 
 class Stream:
     """One end of the stream between two incarnations.

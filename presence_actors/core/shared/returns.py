@@ -35,19 +35,7 @@ from presence_actors.config import FOREVER_MS, Knobs
 from presence_actors.core.ids import NodeId, ShardId, name_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Beat, Memory, Roster
-from presence_actors.core.triggers import Wait
-
-__all__ = [
-    "LONG_AGO",
-    "Awaited",
-    "GatewayReturns",
-    "Hold",
-    "News",
-    "Returns",
-    "ShardMemory",
-    "Trace",
-    "WorkerReturns",
-]
+from presence_actors.core.trigger_views import Wait
 
 LONG_AGO: Final = -sys.maxsize
 

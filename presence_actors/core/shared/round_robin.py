@@ -2,8 +2,6 @@
 
 from collections import OrderedDict
 
-__all__ = ["RoundRobin"]
-
 
 class RoundRobin[Item]:
     """Has each item once. Those of one group keep their order.

@@ -16,7 +16,7 @@ kind                   in the topic of    meaning
 ``erased_by/WORKER``   `ALL`              A worker has erased users
                                           (`core.replica.records.erasure`)
 ``activity/NAME``      the user           An app server has set or cleared an activity
-``trigger/...``        a user, or `ALL`   A trigger (`core.shared.triggers`)
+``trigger/...``        a user, or `ALL`   A trigger (`core.shared.trigger_records`)
 ``back/...``           a user, or `ALL`   A trigger that waits for an arrival
 ``nameless/HASH``      `ALL`              What is left of the trigger of a forgotten user
 ``progress/ROOM``      a user, or `ALL`   Since when and how the user of triggers is gone
@@ -80,57 +80,6 @@ from presence_actors.core.values import (
     decode_notified,
     goodbye_fields,
 )
-
-__all__ = [
-    "ACTIVITY",
-    "ALL",
-    "BACK",
-    "ERASED_BY",
-    "FORGOTTEN",
-    "HIDDEN_FROM",
-    "HIDES",
-    "LAST_SEEN_PRIVATE",
-    "MEMBER",
-    "NAMELESS",
-    "PROGRESS",
-    "REVOKED",
-    "REVOKED_ID",
-    "REVOKED_ROOM",
-    "REVOKED_WATCH",
-    "STATE_BITS",
-    "TRIGGER",
-    "Marker",
-    "Markers",
-    "activities_in",
-    "activity_row",
-    "changed_at",
-    "completed",
-    "ends_at",
-    "generation_of",
-    "goodbye_in",
-    "has_ended",
-    "holder_of",
-    "is_activity",
-    "is_marker",
-    "is_nameless",
-    "is_on",
-    "is_progress",
-    "is_revocation",
-    "is_rule",
-    "is_trigger",
-    "lifted_at",
-    "made_by",
-    "marker_in",
-    "marker_row",
-    "may_show",
-    "revocation",
-    "rule_key",
-    "rule_over",
-    "switched_off",
-    "switched_on",
-    "with_earlier_versions",
-]
-
 
 HIDES: Final = "hides/"
 HIDDEN_FROM: Final = "hidden_from/"

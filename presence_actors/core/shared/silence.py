@@ -5,8 +5,6 @@ from collections.abc import Iterable
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant, Now, WallMs
 
-__all__ = ["Silence"]
-
 
 class Silence:
     """The silent servers, until `linger_ms` after the last of them has returned.

@@ -23,8 +23,6 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import TRANSITION_RING_BYTES_MAX, TRANSITIONS_SHOWN_MAX
 from presence_actors.core.shared.rules import Markers
 
-__all__ = ["TransitionRing"]
-
 _PAGE_BYTES: Final = 32 * 1024
 #: An upper bound for the Python objects around a page.
 _PAGE_OVERHEAD_BYTES: Final = 512

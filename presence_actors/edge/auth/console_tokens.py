@@ -20,15 +20,6 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.claims import TokenRefused
 
-__all__ = [
-    "CONSOLE_PREFIX",
-    "CONSOLE_SCOPES",
-    "console_token",
-    "digest_of",
-    "verify_console_token",
-    "vouchers_for",
-]
-
 CONSOLE_PREFIX: Final = "console."
 CONSOLE_SCOPES: Final = (Scope.READ, Scope.LIST, Scope.EXPLAIN)
 #: Such a token is no user, so no block applies to it.

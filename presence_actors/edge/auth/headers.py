@@ -19,18 +19,6 @@ from urllib.parse import urlsplit
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.tcp import is_loopback
 
-__all__ = [
-    "bare_address",
-    "bearer",
-    "check_origins",
-    "is_from_afar",
-    "is_loopback_host",
-    "is_operator",
-    "operator_token",
-    "origin_allowed",
-]
-
-
 #: The size of the caches below. The same few addresses and names recur.
 _CACHED_MAX: Final = 1_024
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}

@@ -17,8 +17,6 @@ from presence_actors.errors import ConfigError
 from presence_actors.runtime.http_proxy import via_proxy
 from presence_actors.runtime.tcp import is_loopback
 
-__all__ = ["KeyCache", "is_address"]
-
 _log = logging.getLogger(__name__)
 
 #: The least time between two loads, whatever tokens arrive. A file is read that often.

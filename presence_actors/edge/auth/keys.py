@@ -19,8 +19,6 @@ from presence_actors.runtime.operator_files import plain_key, plain_pem
 from presence_actors.signing.key_pairs import RSA_BITS_MIN
 from presence_actors.signing.keys import KEY_BYTES_MIN, SECRET_ALGORITHM, check_secret
 
-__all__ = ["PUBLIC_ALGORITHMS", "PUBLIC_KEY_RULE", "Key", "public_keys", "secret_keys"]
-
 PUBLIC_KEY_RULE: Final = (
     f"RSA with {RSA_BITS_MIN} bits or more, P-256, P-384, P-521, Ed25519 or Ed448"
 )

@@ -53,12 +53,6 @@ from presence_actors.wire.validation import (
     with_whole_characters,
 )
 
-__all__ = [
-    "PERMITS_PER_SECOND_MAX",
-    "PermitGate",
-    "TokenVerifier",
-]
-
 #: {claim: those that say whether it is verified}. `xms_edov` is Entra ID's.
 _PROOFS: Final = {
     "email": ("email_verified", "xms_edov"),

@@ -12,8 +12,6 @@ from presence_actors.core.vocabulary import Err
 from presence_actors.edge.driver.connection import Client
 from presence_actors.runtime.logs.lines import Pseudonyms
 
-__all__ = ["AbuseGuard", "AddressQuotas", "is_limited"]
-
 _log = logging.getLogger(__name__)
 
 _PRIVATE: Final = tuple(

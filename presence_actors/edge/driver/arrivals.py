@@ -13,8 +13,6 @@ from presence_actors.edge.driver.connection import Client
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.tenants import KnownTenants
 
-__all__ = ["FairQueue", "UnauthenticatedClients"]
-
 #: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.5
 #: The largest budget. Otherwise the queue would prolong a stall.

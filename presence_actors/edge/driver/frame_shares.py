@@ -13,8 +13,6 @@ from typing import Final
 
 from presence_actors.edge.driver.connection import Client
 
-__all__ = ["FrameShares"]
-
 #: A user's frames take one part in this many of the time, and may be this far ahead of that.
 _PARTS: Final = 5
 _AHEAD_S: Final = 0.05

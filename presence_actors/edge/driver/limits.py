@@ -4,8 +4,6 @@ import msgspec
 
 from presence_actors.core.limits import BAD_FRAMES_MAX, GUEST_LEASE_MS_MIN, UNSENT_BYTES_MAX
 
-__all__ = ["EdgeLimits"]
-
 
 class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """The limits of a gateway's edge, each with what happens beyond it."""

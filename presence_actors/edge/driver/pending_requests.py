@@ -12,8 +12,6 @@ from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.errors import GatewayBusy, Unavailable
 from presence_actors.runtime.host import MachineHost
 
-__all__ = ["PendingRequests"]
-
 _RETRY_MS = 1_000
 
 

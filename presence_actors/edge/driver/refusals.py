@@ -9,8 +9,6 @@ from typing import Final
 from presence_actors.core.events import RefusalSent
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
-__all__ = ["Refusals"]
-
 _log = logging.getLogger(__name__)
 
 #: Each kind of refusal gets one line in this time.

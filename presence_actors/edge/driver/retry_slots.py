@@ -16,8 +16,6 @@ from typing import Final
 
 from presence_actors.core.ids import DEFAULT_NAMESPACE
 
-__all__ = ["RetrySlots"]
-
 _MS_PER_S: Final = 1_000
 #: The time over which admissions are averaged.
 _AVERAGED_MS: Final = 1_000

@@ -12,8 +12,6 @@ from typing import Final
 
 from presence_actors.core.ids import DEFAULT_NAMESPACE
 
-__all__ = ["STRANGERS", "KnownTenants"]
-
 #: Stands for all namespaces of which no valid token has come. It is no valid namespace itself.
 STRANGERS: Final = "?"
 #: Beyond: the one with the oldest login is a stranger again.

@@ -37,25 +37,6 @@ from presence_actors.wire.http_bodies import decode_body
 from presence_actors.wire.http_headers import DEADLINE_HEADER, MADE_HEADER, time_in
 from presence_actors.wire.validation import FrameRefused, user_id
 
-__all__ = [
-    "EVENTS",
-    "PERMIT",
-    "PERMITS_MAX",
-    "PERMIT_HEADER",
-    "REFUSALS",
-    "TOKEN",
-    "Api",
-    "AskSeats",
-    "AskSlice",
-    "Call",
-    "RequestRefused",
-    "body_in_time",
-    "flag_of",
-    "only",
-    "raise_refusal",
-    "refusal_of",
-]
-
 #: The user id for reads without a token, which only a gateway without a key allows.
 _ANONYMOUS: Final = UserId("")
 #: The route that accepts a token in the URL (`EventSource` cannot set headers), and its parameter.

@@ -26,8 +26,6 @@ from presence_actors.wire.peer import (
 )
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["Bearer", "LatestRefusals", "LatestWebhooks", "bearer", "refusals", "webhooks", "zone"]
-
 
 class Bearer(msgspec.Struct, frozen=True, kw_only=True):
     """What a gateway makes of a token."""

@@ -10,8 +10,6 @@ from presence_actors.edge.auth.headers import origin_allowed
 from presence_actors.edge.http.responses import failure
 from presence_actors.wire.http_headers import COST_HEADER, TIME_HEADER
 
-__all__ = ["CorsPolicy"]
-
 _PREFLIGHT_S = 600
 _EXPOSED = f"ETag, Retry-After, {TIME_HEADER}, {COST_HEADER}"
 _ALLOW_ORIGIN = "Access-Control-Allow-Origin"

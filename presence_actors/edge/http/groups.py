@@ -21,18 +21,6 @@ from presence_actors.edge.http.calls import Call
 from presence_actors.edge.http.responses import answer
 from presence_actors.wire.validation import FrameRefused, identifier, plain_text, user_id
 
-__all__ = [
-    "Group",
-    "GroupMembers",
-    "GroupSize",
-    "MembersBody",
-    "MembersChangeBody",
-    "change",
-    "declare",
-    "members",
-    "read",
-]
-
 #: How long a caller waits for a change. The largest takes a fraction of that.
 _CHANGE_MS: Final = 30_000
 #: Members that are validated before other work gets its turn.

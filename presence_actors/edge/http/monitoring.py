@@ -19,8 +19,6 @@ from presence_actors.wire.certainty import with_certain
 from presence_actors.wire.peer import SUBJECT, decode_report, encode_question
 from presence_actors.wire.validation import identifier
 
-__all__ = ["Health", "Probes", "Readiness", "Stats", "StatusApi", "explanation", "stats"]
-
 # --- this gateway --------------------------------------------------------------------------------
 
 

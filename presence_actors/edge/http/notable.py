@@ -11,8 +11,6 @@ from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.http.calls import Call
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["USERS_AT_ONCE", "excused_among", "wants_notable"]
-
 #: The users whose topics one call loads at a time.
 USERS_AT_ONCE: Final = 50
 _FLAGS: Final = {"true": True, "false": False}

@@ -13,7 +13,7 @@ from presence_actors.core.grants import Scope
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import ID_CHARACTERS_MAX
 from presence_actors.core.online import RoomSlice, RoomWalk, ShardWalk, Slice, Sources, Walk
-from presence_actors.core.triggers import TriggerSlice
+from presence_actors.core.trigger_views import TriggerSlice
 from presence_actors.edge.http.calls import Api, Call
 from presence_actors.edge.http.queries import limit_of
 from presence_actors.edge.http.responses import answer
@@ -27,8 +27,6 @@ from presence_actors.wire.peer import (
     encode_slice_question,
 )
 from presence_actors.wire.validation import ROOM, identifier, plain_text, room_topic
-
-__all__ = ["ask_slices", "count", "page", "rooms", "walked", "walking"]
 
 #: Walks under way at one gateway. A node may scan one slice for each in one turn. Beyond: 503.
 _WALKS_MAX: Final = 4

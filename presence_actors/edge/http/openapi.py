@@ -25,8 +25,6 @@ from presence_actors.wire.http_headers import (
     TIME_HEADER,
 )
 
-__all__ = ["ANY_USER", "JSON", "Answers", "Operation", "Parameter", "describe"]
-
 #: A body: a type, a schema, a media type without a schema, or None for no body.
 Body = type | Schema | str | None
 #: {status: (description, body)}

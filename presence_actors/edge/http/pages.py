@@ -15,8 +15,6 @@ from typing import Final
 
 from aiohttp import web
 
-__all__ = ["Pages"]
-
 _TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "text/css"}
 _CLIENT: Final = {"presence.js": "text/javascript", "presence.d.ts": "text/plain"}
 #: Allows only this server's files, and connections to the zone's gateways.

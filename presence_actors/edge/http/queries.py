@@ -60,19 +60,6 @@ from presence_actors.wire.validation import (
     split_watched,
 )
 
-__all__ = [
-    "Attentions",
-    "Rooms",
-    "Stale",
-    "Users",
-    "attention",
-    "limit_of",
-    "room",
-    "rooms",
-    "statuses",
-    "stream",
-]
-
 #: The longest wait of a long poll, shorter than the read timeout of proxies.
 _WAIT_MS_MAX: Final = 55_000
 #: The reconnect delay after a lost stream. Readers add no jitter of their own, so those of a

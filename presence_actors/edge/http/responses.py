@@ -9,8 +9,6 @@ from aiohttp import web
 from presence_actors.core.grants import Action
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
-__all__ = ["HEADERS", "ErrorResponse", "Failure", "answer", "encode", "failure", "refusal"]
-
 _ENCODER: Final = msgspec.json.Encoder()
 _UNAUTHORIZED: Final = 401
 #: The HTTP status for each error code. All other codes map to 400.

@@ -12,12 +12,12 @@ from presence_actors.core.attention import Attention
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.entries import EntryStatus, IntentStatus
 from presence_actors.core.online import OnlineCount, OnlinePage, RoomsPage, TriggersPage
-from presence_actors.core.triggers import ExplainedTrigger, ListedTrigger
+from presence_actors.core.trigger_views import ExplainedTrigger, ListedTrigger
 from presence_actors.core.views import ProcessSummary
 from presence_actors.edge.http.console import LatestRefusals, LatestWebhooks
 from presence_actors.edge.http.groups import Group, MembersBody, MembersChangeBody
 from presence_actors.edge.http.responses import Failure
-from presence_actors.edge.http.triggers import TriggerCancelled
+from presence_actors.edge.http.trigger_routes import TriggerCancelled
 from presence_actors.wire import http_bodies
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 from presence_actors.wire.validation import SECONDS_MAX, SECONDS_MIN

@@ -18,8 +18,6 @@ from presence_actors.core.shared.round_robin import RoundRobin
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["Turns"]
-
 #: The work of a lane that may be under way. Beyond: requests wait.
 _WORK_MAX: Final = 1_000
 #: The longest wait. With the 2 s for the answer, it is the time that the kits allow. Beyond: 429.

@@ -26,8 +26,6 @@ from presence_actors.edge.sockets.websocket import (
     truncate_reason,
 )
 
-__all__ = ["AiohttpConn", "serve_socket"]
-
 
 class AiohttpConn(TransportConn):
     """One client's WebSocket; see `Conn`. aiohttp writes control frames to the same transport."""

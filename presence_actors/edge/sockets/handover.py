@@ -19,8 +19,6 @@ from typing import Final
 from presence_actors.core.homes import TO, label_of
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 
-__all__ = ["Handover"]
-
 #: The end of a request's URL, where a client puts the query that a gateway has given it.
 _TARGET: Final = re.compile(rb"GET [!-~]*[?&]%b=(\w{1,16}) " % TO.encode())
 _CREDENTIALS: Final = struct.Struct("3i")

@@ -34,16 +34,6 @@ from presence_actors.edge.sockets.websocket import (
 from presence_actors.errors import UsageError
 from presence_actors.runtime.tcp import limit_unacknowledged
 
-__all__ = [
-    "FORWARDED_FOR",
-    "Acceptor",
-    "PortRouter",
-    "Proxies",
-    "bind",
-    "listen",
-    "start_listening",
-]
-
 _log = logging.getLogger(__name__)
 
 #: The header in which a proxy reports the client's address.

@@ -38,8 +38,6 @@ from presence_actors.edge.sockets.websocket import (
     truncate_reason,
 )
 
-__all__ = ["PicowsConn", "PicowsSockets"]
-
 _log = logging.getLogger(__name__)
 
 #: The initial size of a connection's read buffer, which grows as needed.

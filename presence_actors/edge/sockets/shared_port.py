@@ -19,8 +19,6 @@ from presence_actors.edge.sockets.handover import Handover
 from presence_actors.edge.sockets.listener import Acceptor, bind, start_listening
 from presence_actors.errors import UsageError
 
-__all__ = ["SharedPort"]
-
 _log = logging.getLogger(__name__)
 
 _LOOK_SECONDS: Final = 0.25

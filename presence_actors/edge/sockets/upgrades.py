@@ -35,8 +35,6 @@ from presence_actors.edge.sockets.websocket import (
 )
 from presence_actors.wire import native, native_msgpack
 
-__all__ = ["FOREIGN_CLIENT", "FOREIGN_HOST", "Upgrades"]
-
 #: The adapter for each subprotocol of `/ws`.
 _NATIVE: Final[dict[str, Adapter]] = {
     native.SUBPROTOCOL: native.NativeAdapter(),

@@ -19,33 +19,6 @@ from presence_actors.edge.driver.connection import Conn
 from presence_actors.wire.native import NAMESPACE_PARAMETER
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = [
-    "BINARY",
-    "CLOSE",
-    "DISCARD_MS",
-    "HEAD_BYTES_MAX",
-    "PING",
-    "SWITCHING",
-    "TEXT",
-    "TOO_BIG",
-    "TOO_MANY",
-    "Admitted",
-    "Refused",
-    "SocketRequest",
-    "UpgradeCheck",
-    "UpgradeRequest",
-    "after_head",
-    "claim_of",
-    "data_frame",
-    "is_whole",
-    "may_be_request",
-    "may_be_upgrade",
-    "offered_protocols",
-    "read_upgrade",
-    "truncate_reason",
-    "upgrade_response",
-]
-
 #: The maximum size of an upgrade's head. Beyond: it is not parsed here.
 HEAD_BYTES_MAX: Final = 16 * 1024
 #: The maximum size of any other request's head. Its URL may contain a thousand names.

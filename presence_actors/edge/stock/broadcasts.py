@@ -22,8 +22,6 @@ from presence_actors.wire.stock.broadcasts import broadcast_of, decode_broadcast
 from presence_actors.wire.stock.frames import BroadcastPayload
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["Broadcasts"]
-
 _BYTES: Final = "application/octet-stream"
 
 

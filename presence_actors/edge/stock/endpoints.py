@@ -25,8 +25,6 @@ from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.stock.supabase import SupabaseDialog, is_key
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["PhoenixEndpoint", "SupabaseEndpoint"]
-
 
 class _Endpoint(ABC):
     """Admits or refuses the clients of one stock protocol.

@@ -43,8 +43,6 @@ from presence_actors.edge.stock.siblings import Siblings
 from presence_actors.wire.stock.claims import Claims
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["LongPoll", "Polled"]
-
 _PREFIX: Final = "poll-"
 _TOKEN_HEADER: Final = "X-Phoenix-Longpoll-Token"  # noqa: S105  # a name
 _TOKEN: Final = re.compile(rf"{_PREFIX}(\w+)\.[\w-]+", re.ASCII)

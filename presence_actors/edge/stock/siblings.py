@@ -16,8 +16,6 @@ from aiohttp import web
 
 from presence_actors.edge.http.responses import HEADERS
 
-__all__ = ["Siblings"]
-
 _PORT_DIGITS_MAX: Final = 5
 
 

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["MEANINGS"]
-
 MEANINGS: Final = {
     # Processes.
     "ActorStarted": "A process has started.",

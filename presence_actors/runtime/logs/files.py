@@ -21,17 +21,6 @@ from typing import Final
 from presence_actors.config import ClusterConfig, LogFormat
 from presence_actors.runtime.logs.lines import Pseudonyms, entry_of
 
-__all__ = [
-    "FILES",
-    "Cursor",
-    "LogFile",
-    "LogHandler",
-    "log_path",
-    "read_after",
-    "start_logging",
-    "write_to_stderr",
-]
-
 #: The number of files: the current one, and the rotated ones.
 FILES: Final = 5
 _FILE_MODE: Final = 0o640

@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 
 from presence_actors.config import LogFormat
 
-__all__ = ["Entry", "Pseudonyms", "entry_of", "parse_entries", "redacted_trace", "time_text"]
-
 _KEY_BYTES: Final = 32
 _DIGEST_BYTES: Final = 8
 #: A string or bytes literal, as `repr` writes it.

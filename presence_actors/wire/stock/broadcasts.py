@@ -36,17 +36,6 @@ from presence_actors.wire.validation import (
     room_topic,
 )
 
-__all__ = [
-    "POSTED_MAX",
-    "PREFIX",
-    "BroadcastCache",
-    "broadcast_of",
-    "channel_room",
-    "checked_broadcast",
-    "decode_broadcasts",
-    "goes_binary",
-]
-
 PREFIX: Final = "realtime:"
 #: The maximum number of broadcasts in one request. More get HTTP 400.
 POSTED_MAX: Final = BROADCASTS_PER_SECOND_MAX

@@ -45,8 +45,6 @@ from presence_actors.wire.stock.frames import (
 from presence_actors.wire.stock.presence import STATE, Rooms, Subscriber
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["CHANNELS_MAX", "Channel", "Channels", "Introduction", "Turn", "is_stale", "join_ref_of"]
-
 CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
 
 #: The response in a plain "ok" reply.

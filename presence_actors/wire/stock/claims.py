@@ -13,16 +13,6 @@ from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.stock.presence import cleaned
 from presence_actors.wire.validation import FrameRefused, check_exact, is_representable, plain_text
 
-__all__ = [
-    "PROTOCOL",
-    "Claims",
-    "bearer_in",
-    "check_readable",
-    "checked_meta",
-    "fields_of",
-    "is_orderly_close",
-]
-
 #: The subprotocol that the server selects, and the prefix of the one that carries a token.
 PROTOCOL: Final = "phoenix"
 _BEARER_PREFIX: Final = "base64url.bearer.phx."

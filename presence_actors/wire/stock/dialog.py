@@ -31,8 +31,6 @@ from presence_actors.wire.stock.frames import JOIN, NO_QUIRKS, Frame, Quirks, Ve
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["ChannelDialog", "VerifyPermit", "no_permits", "without_prefix"]
-
 _CONTROL_TOPIC: Final = "phoenix"
 _QUOTED_CHARACTERS: Final = 80
 

@@ -32,34 +32,6 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, ID_CHARACTERS_MA
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.validation import FrameRefused, json_error_reason
 
-__all__ = [
-    "BROADCAST",
-    "CLOSE",
-    "ERROR",
-    "JOIN",
-    "KOTLIN",
-    "NO_QUIRKS",
-    "PYTHON",
-    "SWIFT",
-    "TEXT_BYTES_MAX",
-    "BroadcastPayload",
-    "Frame",
-    "Quirks",
-    "Ref",
-    "Version",
-    "broadcast_frame",
-    "close_frame",
-    "decode_frame",
-    "encode_json",
-    "error_frame",
-    "push_frame",
-    "quirks_of",
-    "reply_frame",
-    "tail",
-    "version_of",
-]
-
-
 BROADCAST: Final = "broadcast"
 CLOSE: Final = "phx_close"
 ERROR: Final = "phx_error"

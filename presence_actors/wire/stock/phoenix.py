@@ -21,8 +21,6 @@ from presence_actors.wire.stock.dialog import ChannelDialog, without_prefix
 from presence_actors.wire.stock.frames import Frame
 from presence_actors.wire.validation import ROOM, FrameRefused, room_topic
 
-__all__ = ["PhoenixDialog"]
-
 
 class PhoenixDialog(ChannelDialog):
     """Keeps the protocol state of one Phoenix connection."""

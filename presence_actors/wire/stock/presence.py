@@ -23,17 +23,6 @@ from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.vocabulary import Diff, Entry, Snap
 from presence_actors.wire.stock.frames import NO_QUIRKS, Quirks, Version, tail
 
-__all__ = [
-    "DIFF",
-    "SMALL_FRAME_BYTES_MAX",
-    "STATE",
-    "Rooms",
-    "Subscriber",
-    "cleaned",
-    "phx_ref",
-    "presence_key",
-]
-
 STATE: Final = "presence_state"
 DIFF: Final = "presence_diff"
 #: The payload limit for clients that reject frames above 1 MiB. The rest is for the envelope.

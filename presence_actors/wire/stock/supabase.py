@@ -65,8 +65,6 @@ from presence_actors.wire.stock.frames import (
 from presence_actors.wire.stock.presence import Rooms
 from presence_actors.wire.validation import FrameRefused
 
-__all__ = ["SupabaseDialog", "is_key", "room_of"]
-
 _KEY_PREFIXES: Final = ("sb_publishable_", "sb_secret_")
 _RETRY_CODES: Final = (CloseCode.IDLE, CloseCode.TOO_SLOW, CloseCode.TOO_MANY)
 _SIGNED_OUT: Final = "the user has signed out: send an access_token"

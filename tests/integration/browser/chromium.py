@@ -13,8 +13,6 @@ import aiohttp
 
 from tests.integration.browser.page import LOOK_SECONDS, NavigatedError, Page
 
-__all__ = ["Chromium", "find_chromium"]
-
 _STEP_SECONDS: Final = 30.0
 _FLAGS: Final = (
     "--headless=new",

@@ -14,8 +14,6 @@ import aiohttp
 
 from tests.integration.browser.page import LOOK_SECONDS, NavigatedError, Page
 
-__all__ = ["find_firefox", "firefox"]
-
 _STEP_SECONDS: Final = 60.0
 _MESSAGE_BYTES: Final = 1 << 26
 #: Without names, the browser reaches only the addresses that a test gives it.

@@ -7,8 +7,6 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Any, Final
 
-__all__ = ["LOOK_SECONDS", "NavigatedError", "Page"]
-
 LOOK_SECONDS: Final = 0.05
 
 

@@ -9,8 +9,6 @@ import msgspec
 from presence_actors.core.vocabulary import Hello
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
-__all__ = ["connect", "hear", "small_socket"]
-
 
 async def connect(
     http: aiohttp.ClientSession, url: str, name: str

@@ -13,7 +13,7 @@ import pytest
 
 from presence_actors import Knobs
 from presence_actors.backend import Backend
-from presence_actors.core.replica import trigger_orders
+from presence_actors.core.replica.webhooks import trigger_orders
 from presence_actors.embedded import Server
 from tests.integration.examples.reader import code_blocks
 from tests.integration.examples.test_readme import block_with

@@ -7,8 +7,6 @@ from tests.integration.node.party import LOBBY, Native, Party
 from tests.integration.node.python_clients import PythonPhoenix, PythonRealtime
 from tests.integration.node.stock_client import StockClient
 
-__all__ = ["ALL_USERS", "BEHIND", "Crowd"]
-
 #: These users connect through the balancer, which prefers gateway 0. The others connect directly.
 BEHIND = ("olaf", "otto", "ruth", "rosa", "rita", "piet")
 ALL_USERS = (*BEHIND, "oona", "orla", "paul", "nina", "nick")

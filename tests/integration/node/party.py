@@ -15,8 +15,6 @@ from tests.integration.node.stock_client import STEP_SECONDS, Balancer, StockCli
 from tests.integration.quick_zone import QuickZone
 from tests.stories.stage import REAL_KNOBS
 
-__all__ = ["LOBBY", "PACKAGES", "SUPABASE", "Native", "Party"]
-
 LOBBY = "room:lobby"
 PACKAGES = ("phoenix-1-6", "phoenix-1-7", "phoenix-1-8")
 SUPABASE = ("realtime-2-10", "realtime-2-99", "realtime-2-121")

@@ -13,8 +13,6 @@ from realtime import AsyncRealtimeChannel, AsyncRealtimeClient, RealtimeSubscrib
 
 from tests.integration.node.stock_client import STEP_SECONDS, HandlerCall
 
-__all__ = ["PythonPhoenix", "PythonRealtime"]
-
 
 class _Recorder:
     """Records handler calls, and lets tests wait for them."""

@@ -24,8 +24,6 @@ from presence_actors.signing.tokens import mint
 from tests.integration.polling import SLOWNESS_MAX
 from tests.stories.stage import REAL_KNOBS
 
-__all__ = ["RayStage"]
-
 _POLL_SECONDS = 0.02
 
 

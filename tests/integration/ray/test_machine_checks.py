@@ -6,7 +6,7 @@ import tempfile
 import msgspec
 from msgspec.structs import replace
 
-from presence_actors.actors.control.machine_checks import hindrance_here
+from presence_actors.actors.machine_checks import hindrance_here
 from presence_actors.actors.ray import context
 from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Secret, Settings

@@ -31,34 +31,6 @@ from presence_actors.core.values import (
     pack_status,
 )
 
-__all__ = [
-    "G0",
-    "G1",
-    "HASHER",
-    "LOBBY",
-    "NOTHING",
-    "SHARD",
-    "W0",
-    "W1",
-    "W2",
-    "WALL",
-    "at",
-    "delta_of",
-    "end",
-    "entry",
-    "incarnation",
-    "intent",
-    "keys_of",
-    "last_seen",
-    "map_of",
-    "name",
-    "packed_of",
-    "session",
-    "stamp",
-    "unstamped",
-    "user",
-]
-
 #: The wall time at instant 0.
 WALL: Final = 1_000_000
 SHARD: Final = ShardId(0)

@@ -22,7 +22,7 @@ from presence_actors.core.shared.rules import (
     is_on,
     lifted_at,
 )
-from presence_actors.core.shared.triggers import (
+from presence_actors.core.shared.trigger_records import (
     absence_in,
     home_of,
     last_contact_in,

@@ -27,9 +27,6 @@ from presence_actors.core.shared.rules import (
 )
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
-__all__ = ["TOKEN_REVOKED", "Credentials", "Revocations"]
-
-
 _NO_PERMITS: Final[Mapping[str, Sequence[Permit]]] = MappingProxyType({})
 #: Finding the unused topics visits all in use. So drop at least this many, to do that seldom.
 _DROPPED_AT_ONCE: Final = PERMITTED_TOPICS_MAX // 10

@@ -23,9 +23,6 @@ from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, WATCH_HISTORY_BYTE
 from presence_actors.core.shared.rate_limits import FULL_RETRY_MS, MinuteQuota, OverLimit
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 
-__all__ = ["UserQuotas", "account_of"]
-
-
 DAY_MS: Final = 24 * 3_600_000
 _HASH_BYTES: Final = 4
 _STEPS_PER_SEARCH: Final = 10

@@ -9,8 +9,6 @@ from presence_actors.core.ids import name_of
 from presence_actors.core.shared.recent import Recent, without_tokens
 from presence_actors.core.shared.rules import Markers
 
-__all__ = ["RefusalLog"]
-
 #: In place of the namespace of callers without a valid token. Their codes stand for their users.
 _UNVERIFIED: Final = ""
 #: Refusals for load differ only in their numbers, and count as repeats.

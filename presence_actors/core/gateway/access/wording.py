@@ -13,8 +13,6 @@ from typing import Final
 from presence_actors.core.grants import GROUP, Action, Grants, Names
 from presence_actors.core.ids import room_name
 
-__all__ = ["ended_permission", "missing_permission"]
-
 _USER: Final = "user:"
 _NAMED_MAX: Final = 3
 _VERBS: Final = {Action.JOIN: "join", Action.WATCH: "watch", Action.SAY: "broadcast in"}

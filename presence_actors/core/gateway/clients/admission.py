@@ -56,8 +56,6 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 
-__all__ = ["Admission"]
-
 _CLOSED = "the service lacks the records that say whether this token is revoked; try again"
 #: How often a client reports that its device is in use, unless `welcome` has `away_ms`.
 _REPORT_MS = 60_000

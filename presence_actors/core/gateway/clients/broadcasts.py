@@ -48,8 +48,6 @@ from presence_actors.core.shared.lease import Timer
 from presence_actors.core.shared.rate_limits import TokenBucket, size_of
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Speak, Unlisten
 
-__all__ = ["Broadcaster"]
-
 _RETRY_MS = 1_000
 _NOT_LOADED = Err(
     code=ErrorCode.UNAVAILABLE,

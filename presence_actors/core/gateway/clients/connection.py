@@ -36,8 +36,6 @@ from presence_actors.core.vocabulary import (
     Window,
 )
 
-__all__ = ["Connection", "Heartbeats", "Subscription"]
-
 #: A browser may run the timers of a hidden page only this often.
 _THROTTLED_MS: Final = 60_000
 #: A dormant client is prompted at least this often. Only a frame lets it renew its credentials.

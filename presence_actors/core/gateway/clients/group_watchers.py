@@ -19,8 +19,6 @@ from presence_actors.core.shared.groups import group_topic
 from presence_actors.core.shared.lease import NEVER
 from presence_actors.core.vocabulary import GROUP, GroupCounts, Members, Window
 
-__all__ = ["GroupWatchers"]
-
 #: A connection gets all frames of a round in one write, so this many are one unit of work.
 _WATCHERS_PER_WORK: Final = 16
 #: The time between rounds just after a stall, since its changes have waited already.

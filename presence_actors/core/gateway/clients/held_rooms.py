@@ -21,8 +21,6 @@ from presence_actors.core.shared.rules import HIDDEN_FROM, is_on
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import Diff, Leave
 
-__all__ = ["HeldRooms"]
-
 #: A leave, its user, and its tombstone if it has one.
 _Found = tuple[Leave, UserView, Row | None]
 

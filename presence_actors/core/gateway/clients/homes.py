@@ -17,8 +17,6 @@ from presence_actors.core.ids import DEFAULT_NAMESPACE, Namespace, NodeName, nam
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import HOMES_CAP, Goaway, Hello
 
-__all__ = ["Homes"]
-
 _REASON: Final = "this client's home is at another gateway"
 #: The pause after a client has gone astray. It grows while that recurs.
 _PAUSE_MS_FIRST: Final = 60_000

@@ -30,8 +30,6 @@ from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import OVERSLEPT, CloseCode, ErrorCode, Goaway, Identity
 
-__all__ = ["LAPSED", "Connections"]
-
 LAPSED: Final = "this gateway is cut off from its zone; connect to another one"
 _AWAY: Final = "this gateway was away for too long"
 

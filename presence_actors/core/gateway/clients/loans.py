@@ -18,8 +18,6 @@ from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX
 from presence_actors.core.messages import Loan, PeerMessage
 from presence_actors.core.shared.contact import ShardState
 
-__all__ = ["Loans"]
-
 
 class Loans:
     """Asks the other gateways in turn, and answers them. Any worker passes the messages on."""

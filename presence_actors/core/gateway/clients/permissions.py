@@ -29,9 +29,6 @@ from presence_actors.core.shared.rules import ALL, REVOKED_ID
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
 
-__all__ = ["ForgottenUsers", "Permissions"]
-
-
 #: The minimum time between two scans for revoked token ids. Each scan visits all clients.
 _SCAN_INTERVAL_MS: Final = 500
 #: A renewal with other permissions counts as one more request for each this many subscriptions.

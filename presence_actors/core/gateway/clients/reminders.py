@@ -17,8 +17,6 @@ from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.vocabulary import Pong
 
-__all__ = ["Reminders"]
-
 #: How long before an expiry the first reminder comes. A renewal is due by 90 % of the lifetime.
 _LEAD_MS_MAX: Final = 6_000
 #: The last reminder comes within this time. Its `server_ms` tells a client whose clocks have stood

@@ -54,8 +54,6 @@ from presence_actors.core.vocabulary import (
     typing_in,
 )
 
-__all__ = ["ClientRequests"]
-
 _EPHEMERAL: Final = "an ephemeral user has no intent, since it is stored; set the device's status"
 #: Frames that end something are never refused for their rate. Broadcasts have their own limit.
 _EXEMPT: Final = (Bye, Unset, Unsub, Unlisten, Speak, Broadcast)

@@ -22,8 +22,6 @@ from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.lease import Timer
 from presence_actors.core.vocabulary import Goaway
 
-__all__ = ["Shedding"]
-
 _REASON: Final = "another gateway has more room"
 _STEP_MS: Final = 100
 #: The most connections to look at in one step.

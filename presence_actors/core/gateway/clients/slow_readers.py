@@ -25,8 +25,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 from presence_actors.core.shared.lease import LeaseTable, Timer
 
-__all__ = ["LagStep", "SlowReaderPolicy"]
-
 
 class LagStep(enum.StrEnum):
     """What a client receives after it has fallen behind."""

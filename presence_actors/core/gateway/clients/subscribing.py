@@ -29,8 +29,6 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["SubscriptionRequests"]
-
 
 class SubscriptionRequests:
     """Subscribes each connection to what it asked for, as far as `SlowReaderPolicy` allows."""

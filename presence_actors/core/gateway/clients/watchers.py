@@ -16,8 +16,6 @@ from presence_actors.core.limits import DUE_AT_ONCE
 from presence_actors.core.shared.lease import Timer
 from presence_actors.core.vocabulary import Identity
 
-__all__ = ["Watchers"]
-
 _Connections = dict[ConnectionId, Connection]
 
 

@@ -9,8 +9,6 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.user_status import fold_attention
 from presence_actors.core.vocabulary import StatusFrame
 
-__all__ = ["attention_of"]
-
 
 def attention_of(
     gateway: GatewayState, view: UserView, status: StatusFrame, *, reveals: bool = False

@@ -15,7 +15,7 @@ topics, and is refused without them.
 * An `IntentCommand` writes an intent as if the user had sent it, or reads it.
 * `ChangeStatuses` amends the intents of many users, once it has loaded them all.
 * An `AccessCommand` writes or reads rules, or writes an activity (`privacy`).
-* `WhenGone` sets or cancels a trigger (`triggers`).
+* `WhenGone` sets or cancels a trigger (`trigger_commands`).
 * A `GroupCommand` changes or reads a group (`groups`).
 * `Explain` (`explanations`) and the commands of `walks` only read.
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
@@ -66,7 +66,7 @@ from presence_actors.core.gateway.clients.permissions import Permissions
 from presence_actors.core.gateway.http.explanations import Explanations
 from presence_actors.core.gateway.http.groups import GroupCommands
 from presence_actors.core.gateway.http.privacy import ForgetCommands, RuleCommands
-from presence_actors.core.gateway.http.triggers import TriggerCommands
+from presence_actors.core.gateway.http.trigger_commands import TriggerCommands
 from presence_actors.core.gateway.http.walks import answer_walk
 from presence_actors.core.gateway.sessions.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.sessions.session import Session, SessionKey, State
@@ -91,8 +91,6 @@ from presence_actors.core.shared.end_requests import (
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
-
-__all__ = ["Commands"]
 
 _READS = CheckAccess | Explain | WalkCommand | ReadIntent | ReadPrivacy | ReadGroup | ListMembers
 _UNSAVED = _READS | Kick | Publish | Withdraw

@@ -29,8 +29,6 @@ from presence_actors.core.shared.user_status import device_activities
 from presence_actors.core.values import INTENT_KEY, decode_entry, decode_intent, entry_status
 from presence_actors.core.vocabulary import Identity, StatusFrame, UserStatus
 
-__all__ = ["Explanations"]
-
 _STATES: Final = {
     State.CONNECTED: EntryState.CONNECTED,
     State.POSTING: EntryState.HTTP,

@@ -30,8 +30,6 @@ from presence_actors.core.shared.groups import declared_row, group_topic, member
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["GroupCommands"]
-
 _BATCH_ROWS: Final = 1_000
 _NOT_LOADED: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the group yet; try again"

@@ -64,9 +64,6 @@ from presence_actors.core.shared.user_status import as_shared, goodbye_of
 from presence_actors.core.values import Goodbye, TimedActivity, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["ForgetCommands", "RuleCommands"]
-
-
 #: How long a revocation outlives its tokens, for gateways with a slow clock.
 _MARGIN_MS: Final = 60_000
 _DAY_MS: Final = 24 * 3_600_000

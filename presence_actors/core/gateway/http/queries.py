@@ -40,8 +40,6 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["Queries"]
-
 
 class _BlocksMark(msgspec.Struct):
     version: int

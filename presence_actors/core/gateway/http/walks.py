@@ -7,8 +7,6 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.ids import ShardId, Topic, user_topic
 from presence_actors.core.online import Occupant, Sources
 
-__all__ = ["answer_walk"]
-
 
 def answer_walk(gateway: GatewayState, event: ActRequested, command: WalkCommand) -> CommandResult:
     """Return the result of the event's command."""

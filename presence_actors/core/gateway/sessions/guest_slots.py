@@ -37,20 +37,6 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import end_requests_in, matching_end_request
 from presence_actors.core.values import EntryValue, decode_entry
 
-__all__ = [
-    "SLOTS_SEARCHED",
-    "adoptable",
-    "free_slot",
-    "guest_resume",
-    "has_siblings",
-    "is_vacant",
-    "left_in",
-    "row_in",
-    "since_in",
-    "slot_to_move_to",
-    "slots",
-]
-
 #: The number of slots that are searched for a returning guest's entry in a room. A guest from a
 #: higher slot may get a different slot of the same user.
 SLOTS_SEARCHED: Final = 16

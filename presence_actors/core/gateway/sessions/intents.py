@@ -29,8 +29,6 @@ from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import INTENT_KEY, IntentValue, decode_intent, encode_value
 from presence_actors.core.vocabulary import Amend, Intent, OwnIntent
 
-__all__ = ["Intents", "intent_error"]
-
 _NO_INTENT_ALIAS = "online"
 _NO_INTENT = OwnIntent()
 _EMPTY = IntentValue("", "", "", None)

@@ -44,21 +44,6 @@ from presence_actors.core.views import HttpSessionsView
 from presence_actors.core.vocabulary import Identity, Intent, OwnIntent
 from presence_actors.errors import InvariantBroken
 
-__all__ = [
-    "NO_TOPICS",
-    "VACANT",
-    "Announcement",
-    "Deadline",
-    "Session",
-    "SessionKey",
-    "SessionTable",
-    "State",
-    "is_foreign",
-    "mint_session",
-    "session_start",
-    "without",
-]
-
 # States and deadlines.
 
 

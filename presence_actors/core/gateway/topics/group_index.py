@@ -16,8 +16,6 @@ from presence_actors.core.gateway.topics.views import GroupView, UserView
 from presence_actors.core.ids import ShardId, UserId
 from presence_actors.core.vocabulary import GroupCounts, Member, Members, UserStatus, Window
 
-__all__ = ["Doubted", "GroupIndex", "Person", "Shown"]
-
 _PRESENT, _UNREACHABLE, _ABSENT = range(3)
 _COUNTED: Final = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.UNREACHABLE)
 

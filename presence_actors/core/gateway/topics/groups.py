@@ -19,8 +19,6 @@ from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.lease import LeaseTable, Timer
 
-__all__ = ["Groups"]
-
 
 class Groups:
     """Opens and closes the indexes, and takes the changes of their members."""

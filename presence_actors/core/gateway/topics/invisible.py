@@ -24,8 +24,6 @@ from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye
 
-__all__ = ["ROUNDS_PER_HORIZON", "InvisibleUsers"]
-
 ROUNDS_PER_HORIZON: Final = 16
 #: The first two confirmations can follow an intent at once, and so prove nothing about it.
 _EARLY_ROUNDS: Final = 2

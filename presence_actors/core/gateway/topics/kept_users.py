@@ -9,8 +9,6 @@ from presence_actors.core.gateway.context import Context
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
 
-__all__ = ["KeptUsers"]
-
 
 class KeptUsers:
     """The users that a gateway follows and does not need."""

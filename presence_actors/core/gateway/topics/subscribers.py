@@ -18,8 +18,6 @@ from presence_actors.core.shared.cursors import (
 )
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Leave, ViewFrame
 
-__all__ = ["Mask", "PendingSubscriber", "ResumedSubscribers", "TopicSubscribers", "keep_pending"]
-
 
 class PendingSubscriber:
     """A subscriber that has not had its first frame."""

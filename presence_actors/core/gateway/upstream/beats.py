@@ -22,8 +22,6 @@ from presence_actors.core.shared.contact import PeerState
 from presence_actors.core.shared.doubt_lease import HeldLease, Tally
 from presence_actors.core.shared.pulse import Pulse
 
-__all__ = ["Beats"]
-
 #: A silent worker is checked again after the beat interval divided by this.
 _CHECKS_PER_BEAT: Final = 4
 

@@ -5,8 +5,6 @@ from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import BeatAck
 
-__all__ = ["ClusterClock"]
-
 
 class ClusterClock:
     """Bounds each worker's clock by the round trip of a beat. A delay only widens the bounds.

@@ -10,8 +10,6 @@ from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Said
 
-__all__ = ["Overlap"]
-
 
 class Overlap:
     """One change of replica. The `old` one is heard for `span_ms`.

@@ -16,8 +16,6 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Memory
 from presence_actors.core.shared.returns import LONG_AGO
 
-__all__ = ["Restart"]
-
 #: The late clients of one grace period are a crowd from this number on, and from this share of all
 #: that have returned. Some are always late, such as laptops that wake up.
 _CROWD_MIN: Final = 20

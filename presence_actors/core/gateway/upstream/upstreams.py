@@ -32,8 +32,6 @@ from presence_actors.core.shared.pulse import Pulse
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.views import AttachmentView
 
-__all__ = ["Upstreams"]
-
 #: Planned moves come with each quick beat. One wave has this fraction of all shards, or one shard.
 _WAVES: Final = 16
 

@@ -22,8 +22,6 @@ from presence_actors.core.shared.returns import LONG_AGO, News
 from presence_actors.core.shared.silence import Silence
 from presence_actors.core.views import Unready
 
-__all__ = ["ZoneHealth"]
-
 
 class ZoneHealth:
     """Keeps the `ShardHealth` of all shards up to date, and sums them up."""

@@ -48,9 +48,6 @@ from presence_actors.core.shared.rules import is_trigger
 from presence_actors.core.values import FOR_ALL, INTENT_KEY
 from presence_actors.core.views import AttachedView
 
-__all__ = ["AttachedGateway", "AttachedGateways", "GatewayStreams"]
-
-
 _Outboxes = tuple[Outbox, Outbox]
 NO_VECTORS: Final = (VersionVector(), VersionVector())
 #: A beat is recent for this many of its intervals.

@@ -24,8 +24,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Beat, Refusal, Roster
 from presence_actors.core.shared.doubt_lease import Terms, Testimony, terms_by_gateway
 
-__all__ = ["Attendance"]
-
 #: In a busy zone each gateway is late now and then. That counts for as many `unreachable_after_ms`.
 _CALM_SPANS: Final = 4
 #: This many outages in a row make a gateway unsteady.

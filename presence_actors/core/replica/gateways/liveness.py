@@ -28,8 +28,6 @@ from presence_actors.core.shared.contact import Finding, PeerState
 from presence_actors.core.shared.placement import worker_beside
 from presence_actors.core.shared.returns import LONG_AGO, News, Returns
 
-__all__ = ["GatewayLiveness"]
-
 #: Delays count in steps of `gossip_idle_ms` divided by this, so that quick links report none.
 _STEPS_PER_ROUND: Final = 2
 

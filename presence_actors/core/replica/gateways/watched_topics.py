@@ -6,8 +6,6 @@ attachment.
 
 from presence_actors.core.limits import TOPICS_PER_SEGMENT_MAX
 
-__all__ = ["WatchedTopics"]
-
 
 class WatchedTopics:
     """The topics with a watcher. A watcher is a power of two."""

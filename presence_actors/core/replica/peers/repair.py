@@ -31,8 +31,6 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import GOSSIP_LISTED_MAX, GOSSIP_ROWS_MAX
 from presence_actors.core.replica.store import OriginResync
 
-__all__ = ["Range", "Transfer"]
-
 #: With this many unacknowledged deltas, the transfer waits for an answer.
 _WINDOW: Final = 16
 #: The number of recent deltas for which a late answer still counts.

@@ -33,8 +33,6 @@ from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import Layout, ZoneReport
 from presence_actors.core.shared.placement import layout_of, members_of
 
-__all__ = ["ZoneDirectory"]
-
 _REPEAT_MS: Final = 20_000
 #: The neighbours that a worker has in its own zone by rank alone.
 _FAN_OUT: Final = 3

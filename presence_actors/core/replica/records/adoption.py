@@ -46,15 +46,6 @@ from presence_actors.core.values import (
     is_ephemeral,
 )
 
-__all__ = [
-    "last_seen_records",
-    "newer_records",
-    "records_to_compact",
-    "restored_records",
-    "sessions_since",
-    "to_report_anew",
-]
-
 #: How far a webhook's number may be ahead of the time in seconds. Clocks differ, and a user's
 #: numbers can briefly grow faster than the time.
 _NUMBER_LEAD_MAX: Final = 60

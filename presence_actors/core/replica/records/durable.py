@@ -20,6 +20,7 @@ from presence_actors.core.replica.records.user_records import (
     intents_to_repeat,
     records_of_last_seen,
 )
+from presence_actors.core.replica.webhooks.lanes import Lanes
 from presence_actors.core.replica.webhooks.progress import Progress
 from presence_actors.core.replica.webhooks.sender import Webhooks
 from presence_actors.core.replica.webhooks.triggers import Triggers
@@ -28,14 +29,18 @@ from presence_actors.core.shared.rules import has_ended
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import FOR_ALL
 
-__all__ = ["DurableRecords"]
-
 
 class DurableRecords:
     """Connects a replica's erasure, retention, triggers, webhooks and `invisible` intents."""
 
     def __init__(
-        self, context: Context, news: Callable[[Now], News], *, has_webhooks: bool, has_disk: bool
+        self,
+        context: Context,
+        lanes: Lanes,
+        news: Callable[[Now], News],
+        *,
+        has_webhooks: bool,
+        has_disk: bool,
     ) -> None:
         store, knobs, zone = context.store, context.knobs, zone_of(context.node)
         self._context = context
@@ -44,12 +49,16 @@ class DurableRecords:
             name_of(context.node), store, knobs, has_disk=has_disk, on_dropped=self._on_dropped
         )
         markers = self.erasure.markers
-        self.progress = Progress(context, markers)
+        self.progress = Progress(context, lanes, markers)
         #: None if webhooks are disabled.
-        self.webhooks = Webhooks(context, markers, self.progress, news) if has_webhooks else None
+        self.webhooks = (
+            Webhooks(context, lanes, markers, self.progress, news) if has_webhooks else None
+        )
         #: Without webhooks, it only answers questions.
         self.triggers = (
-            Triggers(context, self.progress, markers, lambda: news(context.now), has_webhook=False)
+            Triggers(
+                context, lanes, self.progress, markers, lambda: news(context.now), has_webhook=False
+            )
             if self.webhooks is None
             else self.webhooks.triggers
         )

@@ -7,7 +7,7 @@ file, a gateway or a peer, is dropped before it is published or saved.
 Stored records are found by a *sweep* along the change logs, since a marker does not tell its user.
 After a sweep for markers, the worker purges its file, and the replica writes a receipt.
 
-An erased trigger is still owed, so a nameless one takes its place (`core.shared.triggers`). Each
+An erased trigger is still owed, so a nameless one takes its place (`trigger_records`). Each
 replica writes that itself, and deletes the trigger from its file no sooner than it saves that.
 """
 
@@ -37,7 +37,7 @@ from presence_actors.core.shared.rules import (
     is_rule,
     rule_key,
 )
-from presence_actors.core.shared.triggers import nameless, nameless_key
+from presence_actors.core.shared.trigger_records import nameless, nameless_key
 from presence_actors.core.values import (
     FOR_ALL,
     LAST_SEEN_KEY,
@@ -45,9 +45,6 @@ from presence_actors.core.values import (
     decode_end,
     decode_last_seen,
 )
-
-__all__ = ["Erasure", "is_receipt", "vector_in"]
-
 
 #: The rows that one step of a sweep visits, and the time between two steps.
 _STEP_ROWS: Final = 250

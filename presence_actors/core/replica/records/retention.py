@@ -24,7 +24,7 @@ from presence_actors.core.limits import REPEAT_MS_MAX
 from presence_actors.core.replica.records.adoption import last_seen_records
 from presence_actors.core.replica.webhooks.ledger import is_known_offline
 from presence_actors.core.shared.rules import changed_at, is_nameless, is_trigger
-from presence_actors.core.shared.triggers import is_owed, without_progress
+from presence_actors.core.shared.trigger_records import is_owed, without_progress
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -34,8 +34,6 @@ from presence_actors.core.values import (
     decode_notified,
     encode_value,
 )
-
-__all__ = ["Retention", "outdated_intents", "records_to_restore"]
 
 #: The records that one step visits. Steps are spread evenly, at most one in each idle round.
 _STEP_ROWS: Final = 100

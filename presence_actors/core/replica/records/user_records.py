@@ -25,19 +25,6 @@ from presence_actors.core.values import (
     is_ephemeral,
 )
 
-__all__ = [
-    "InvisibleIntents",
-    "hides_time",
-    "intent_records",
-    "intents_to_repeat",
-    "last_seen_record",
-    "reasserted",
-    "records_of_last_seen",
-    "records_to_relay",
-    "rule_records",
-    "unsettled_intents",
-]
-
 
 def intent_records(
     maps: tuple[LWWMap, LWWMap], intents: Iterable[Row], *, wall: WallMs, drift_ms_max: int

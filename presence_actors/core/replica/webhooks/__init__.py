@@ -5,7 +5,8 @@
 * `triggers` decides when a trigger fires. `progress` keeps since when its user is gone, and reads
   her rows through `absences`. `nameless` posts those of forgotten users.
 * `arrivals` posts the triggers that wait until a user is back.
+* `trigger_orders` decides the orders that set and cancel a trigger.
 
-`delivery` repeats a webhook until it is accepted, and the worker's `core.replica.lanes` say when a
-request may start. Neither knows what a webhook says.
+`delivery` repeats a webhook until it is accepted, and the worker's `lanes` say when a request may
+start. Neither knows what a webhook says. `attempt_log` keeps the app's answers for operators.
 """

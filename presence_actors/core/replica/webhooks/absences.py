@@ -16,8 +16,6 @@ from presence_actors.core.shared.rules import ALL, Markers
 from presence_actors.core.shared.user_status import is_in_use
 from presence_actors.core.values import decode_end, entry_intent
 
-__all__ = ["Absences", "Leave", "Target", "is_of_status"]
-
 #: What a trigger looks at: a room or a user's own topic, and a user or `ALL`.
 Target = tuple[str, str]
 

@@ -19,16 +19,14 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, room_name
 from presence_actors.core.instants import Instant
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.absences import Absences, Target
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Stage
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.rules import ALL, Markers, is_on
-from presence_actors.core.shared.triggers import ended, home_of, names_in, trigger_in
-from presence_actors.core.triggers import Outcome
+from presence_actors.core.shared.trigger_records import ended, home_of, names_in, trigger_in
+from presence_actors.core.trigger_views import Outcome
 from presence_actors.core.values import overdue_since
-
-__all__ = ["Arrivals"]
 
 #: The triggers that one tick looks at.
 _STEP: Final = 16
@@ -39,13 +37,13 @@ _RECHECK_MS: Final = 1_000
 class Arrivals:
     """Follows one replica's triggers for arrivals, and posts them if it is the sender."""
 
-    def __init__(self, context: Context, markers: Markers) -> None:
+    def __init__(self, context: Context, lanes: Lanes, markers: Markers) -> None:
         self._context = context
         self._markers = markers
         self._absences = Absences(context.store, markers)
         self.armed: dict[Key, Row] = {}
         self.by_namespace: Counter[str] = Counter()
-        self.deliveries = Deliveries[Key, Row](context.lanes, context.shard, Kind.BACK)
+        self.deliveries = Deliveries[Key, Row](lanes, context.shard, Kind.BACK)
         #: {topic: {user or `ALL`: the keys of the triggers}}. No level is empty.
         self._by_target: dict[str, dict[str, dict[Key, None]]] = {}
         #: The triggers that may be due. They gather until this replica is the sender.

@@ -22,11 +22,8 @@ from presence_actors.core.limits import (
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_RETRY_MS_MIN,
 )
-from presence_actors.core.replica.lanes import Kind, Lanes, Waiter
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes, Waiter
 from presence_actors.core.shared.lease import LeaseTable
-
-__all__ = ["Deliveries", "Delivery", "Stage"]
-
 
 #: Enough to reach the longest backoff.
 _DOUBLINGS_MAX: Final = NOTIFICATION_RETRY_MS_MAX.bit_length()

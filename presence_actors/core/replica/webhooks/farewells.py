@@ -8,8 +8,6 @@ from presence_actors.core.replica.webhooks.user_rows import UserKey
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import NotifiedValue
 
-__all__ = ["Farewell", "Farewells"]
-
 
 @dataclass(slots=True)
 class Farewell:

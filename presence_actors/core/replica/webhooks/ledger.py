@@ -44,8 +44,6 @@ from presence_actors.core.shared.rules import STATE_BITS, Markers, generation_of
 from presence_actors.core.values import NOTIFIED_KEY, NotifiedValue, decode_notified, encode_value
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["Ledger", "is_known_offline", "notification", "with_mark"]
-
 #: The records from files that one tick looks at.
 _STEP: Final = 100
 _MS_PER_SECOND: Final = 1_000

@@ -5,8 +5,6 @@ from typing import Final
 
 from crdt import LWWMap, Row, VersionVector
 
-__all__ = ["LogReader"]
-
 _NOTHING: Final = VersionVector()
 
 

@@ -14,14 +14,12 @@ from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.instants import Instant
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Stage
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes
 from presence_actors.core.shared.rules import is_on
-from presence_actors.core.shared.triggers import NamelessValue, ended, nameless_in
-from presence_actors.core.triggers import Outcome
+from presence_actors.core.shared.trigger_records import NamelessValue, ended, nameless_in
+from presence_actors.core.trigger_views import Outcome
 from presence_actors.core.values import LeaveReason
-
-__all__ = ["Nameless", "NamelessTriggers"]
 
 #: The triggers that one tick posts, or puts in line.
 _STEP: Final = 16
@@ -40,10 +38,10 @@ class Nameless(NamedTuple):
 class NamelessTriggers:
     """Follows the nameless triggers of one replica, and posts them if it is the sender."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, lanes: Lanes) -> None:
         self._context = context
         self.armed: dict[Key, Nameless] = {}
-        self.deliveries = Deliveries[Key, Row](context.lanes, context.shard, Kind.NAMELESS)
+        self.deliveries = Deliveries[Key, Row](lanes, context.shard, Kind.NAMELESS)
         #: Those without a delivery, except the ones that are known to be another zone's to post.
         self._unsent: dict[Key, None] = {}
         self._others: frozenset[str] = frozenset()

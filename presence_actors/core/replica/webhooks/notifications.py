@@ -25,9 +25,9 @@ from presence_actors.core.ids import zone_of
 from presence_actors.core.instants import Instant, Now, WallClock
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Delivery, Stage
 from presence_actors.core.replica.webhooks.farewells import Farewell
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes
 from presence_actors.core.replica.webhooks.ledger import (
     Ledger,
     is_known_offline,
@@ -51,8 +51,6 @@ from presence_actors.core.values import (
 from presence_actors.core.views import NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["Notifications"]
-
 #: The rows, and the users, that one tick looks at.
 _STEP: Final = 100
 #: The confirmations of one tick. A silence ends for all shards of a worker in the same tick.
@@ -72,11 +70,11 @@ class _Notice(NamedTuple):
 class Notifications:
     """Tracks the notifications that a replica sends, or would send if it were the sender."""
 
-    def __init__(self, context: Context, markers: Markers) -> None:
+    def __init__(self, context: Context, lanes: Lanes, markers: Markers) -> None:
         self._context = context
         self._rows = UserRows(context.store, markers)
         self._ledger = Ledger(context, self._rows, markers)
-        self._deliveries = Deliveries[UserKey, _Notice](context.lanes, context.shard, Kind.STATUS)
+        self._deliveries = Deliveries[UserKey, _Notice](lanes, context.shard, Kind.STATUS)
         #: As of the last tick. See `run_due`.
         self._is_synced = self._is_sender = False
         self._silence = Silence(context.knobs)

@@ -1,6 +1,6 @@
 """Follows the armed triggers of a shard, and keeps since when and how their users are gone.
 
-All triggers with one target share a *watch*, and one record of progress (`core.shared.triggers`).
+All triggers with one target share a *watch*, and one record of progress (`trigger_records`).
 Every synced replica keeps that record true, also in a zone without a webhook, since no other may
 see a return behind a cut. The later event wins, and replicas that agree write nothing.
 
@@ -15,7 +15,7 @@ further than to:
 * the start, if the shard's last records may be in a lost file (`core.replica.last_files`);
 * the oldest leave that our tombstones would show, for a trigger of which we learn late.
 
-A restore brings no progress at all, and `core.shared.triggers.progress_in_file` says what a file's
+A restore brings no progress at all, and `trigger_records.progress_in_file` says what a file's
 is worth.
 """
 
@@ -35,6 +35,7 @@ from presence_actors.core.messages import Memory
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.webhooks.absences import Absences, Leave, Target, is_of_status
 from presence_actors.core.replica.webhooks.arrivals import Arrivals
+from presence_actors.core.replica.webhooks.lanes import Lanes
 from presence_actors.core.replica.webhooks.log_reader import LogReader
 from presence_actors.core.replica.webhooks.nameless import NamelessTriggers
 from presence_actors.core.shared.end_requests import is_end_request
@@ -52,7 +53,7 @@ from presence_actors.core.shared.rules import (
     is_trigger,
     made_by,
 )
-from presence_actors.core.shared.triggers import (
+from presence_actors.core.shared.trigger_records import (
     Absence,
     TriggerValue,
     absence_in,
@@ -67,8 +68,6 @@ from presence_actors.core.shared.triggers import (
     unrecorded_until,
 )
 from presence_actors.core.values import INTENT_KEY, LeaveReason
-
-__all__ = ["Armed", "Progress", "namespace_of"]
 
 #: The watches, and the stored records, that one tick looks at.
 _STEP: Final = 100
@@ -128,14 +127,14 @@ class Listener(Protocol):
 class Progress:
     """The armed triggers of one replica, with their watches."""
 
-    def __init__(self, context: Context, markers: Markers) -> None:
+    def __init__(self, context: Context, lanes: Lanes, markers: Markers) -> None:
         self._context = context
         self._durable = context.store.durable
         self._markers = markers
         self._absences = Absences(context.store, markers)
         self._unread = LogReader(self._durable, step=_RECORDS_STEP, kinds=_KINDS)
-        self.nameless = NamelessTriggers(context)
-        self.arrivals = Arrivals(context, markers)
+        self.nameless = NamelessTriggers(context, lanes)
+        self.arrivals = Arrivals(context, lanes, markers)
         self.listener: Listener | None = None
         self.armed: dict[Key, Armed] = {}
         self.by_namespace: Counter[str] = Counter()

@@ -9,7 +9,7 @@ from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.lanes import Kind, Waiter
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes, Waiter
 from presence_actors.core.replica.webhooks.notifications import Notifications
 from presence_actors.core.replica.webhooks.progress import Progress
 from presence_actors.core.replica.webhooks.triggers import Triggers
@@ -17,20 +17,23 @@ from presence_actors.core.shared.returns import LONG_AGO, News
 from presence_actors.core.shared.rules import Markers
 from presence_actors.core.views import NoticesView
 
-__all__ = ["Webhooks"]
-
 
 class Webhooks:
     """The webhooks of one replica. `news` says what it knows of the gateways."""
 
     def __init__(
-        self, context: Context, markers: Markers, progress: Progress, news: Callable[[Now], News]
+        self,
+        context: Context,
+        lanes: Lanes,
+        markers: Markers,
+        progress: Progress,
+        news: Callable[[Now], News],
     ) -> None:
         self._context = context
         self._gateway_news = news
         self._has_news = False
-        self.statuses = Notifications(context, markers)
-        self.triggers = Triggers(context, progress, markers, self._news)
+        self.statuses = Notifications(context, lanes, markers)
+        self.triggers = Triggers(context, lanes, progress, markers, self._news)
         self._nameless, self._arrivals = progress.nameless, progress.arrivals
 
     def _news(self) -> News:

@@ -25,15 +25,15 @@ from presence_actors.core.limits import (
     TRIGGERS_EXPLAINED_MAX,
 )
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.lanes import Kind
 from presence_actors.core.replica.webhooks.absences import Leave, is_of_status
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Delivery, Stage
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes
 from presence_actors.core.replica.webhooks.progress import Armed, Progress, namespace_of
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.shared.returns import Hold, News, Trace
 from presence_actors.core.shared.rules import ALL, Markers, is_trigger
-from presence_actors.core.shared.triggers import (
+from presence_actors.core.shared.trigger_records import (
     Absence,
     TriggerValue,
     ended,
@@ -43,7 +43,7 @@ from presence_actors.core.shared.triggers import (
     trigger_in,
     trigger_key,
 )
-from presence_actors.core.triggers import (
+from presence_actors.core.trigger_views import (
     ExplainedTrigger,
     ListedTrigger,
     Outcome,
@@ -53,8 +53,6 @@ from presence_actors.core.triggers import (
 )
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.views import StuckTrigger, TriggersView
-
-__all__ = ["Triggers"]
 
 #: The triggers that one tick takes through each step. All shards of a worker share that tick.
 _STEP: Final = 16
@@ -98,6 +96,7 @@ class Triggers:
     def __init__(
         self,
         context: Context,
+        lanes: Lanes,
         progress: Progress,
         markers: Markers,
         news: Callable[[], News],
@@ -116,7 +115,7 @@ class Triggers:
         #: When to look at the counting triggers again, and the `heard_at` that the ripe ones need.
         self._counting: LeaseTable[Key] = LeaseTable()
         self._ripe: LeaseTable[Key] = LeaseTable()
-        self.deliveries = Deliveries[Key, _Posted](context.lanes, context.shard, Kind.TRIGGER)
+        self.deliveries = Deliveries[Key, _Posted](lanes, context.shard, Kind.TRIGGER)
         #: The other zones, each of which posts its own triggers.
         self._others: frozenset[str] = frozenset()
         self._is_sender = self._has_more = False

@@ -30,8 +30,6 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["ACCEPTED", "ANNOUNCED", "DISPUTED", "UserKey", "UserRows", "last_contact", "user_of"]
-
 #: A user's topic and name.
 UserKey = tuple[str, str]
 

@@ -11,8 +11,6 @@ from presence_actors.core.vocabulary import Err, Hello, Identity
 from tests.unit.core.builders import WALL
 from tests.unit.core.gateway.gateway_stage import Stage, told
 
-__all__ = ["AccessStage", "grants", "lost", "permit", "token"]
-
 
 def grants(**patterns: list[str]) -> Grants:
     return Grants(**{name: Names.matching(given) for name, given in patterns.items()})

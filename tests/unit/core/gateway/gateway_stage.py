@@ -47,20 +47,6 @@ from presence_actors.core.vocabulary import (
 )
 from tests.unit.core.builders import G0, LOBBY, SHARD, W0, W1, WALL, at, name
 
-__all__ = [
-    "ALL_REACHABLE",
-    "KNOBS",
-    "NOT_READY",
-    "Replica",
-    "Stage",
-    "closed",
-    "ends",
-    "last_row",
-    "only",
-    "refused",
-    "told",
-]
-
 KNOBS: Final = Knobs()
 ALL_REACHABLE: Final = Reach(ready=True, origins={}, holders={}, zones={}, memory=Memory.WHOLE)
 NOT_READY: Final = Reach(ready=False, origins={}, holders={}, zones={})

@@ -24,8 +24,6 @@ from presence_actors.core.messages import (
 from tests.unit.core.builders import G0, G1, SHARD, W0, W1, at, entry, name, stamp, unstamped
 from tests.unit.core.gateway.gateway_stage import KNOBS
 
-__all__ = ["BEAT", "RESEND", "Trial", "changed", "crowd", "moved", "operations", "standing"]
-
 BEAT: Final = KNOBS.gateway_beat_ms
 RESEND: Final = KNOBS.resend_ms
 

@@ -42,19 +42,6 @@ from tests.unit.core.builders import (
     unstamped,
 )
 
-__all__ = [
-    "BEAT",
-    "KNOBS",
-    "Said",
-    "Stage",
-    "attach",
-    "bodies",
-    "gossip",
-    "merge",
-    "operations",
-    "promise",
-]
-
 #: With a short doubt, since tests tick through all of it.
 KNOBS: Final = Knobs(unreachable_ms_max=120_000)
 BEAT: Final = Beat(1, [SHARD])

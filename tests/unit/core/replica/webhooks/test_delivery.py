@@ -12,8 +12,8 @@ from presence_actors.core.limits import (
     NOTIFICATIONS_IN_FLIGHT_MAX,
     NOTIFICATIONS_PER_LANE_MAX,
 )
-from presence_actors.core.replica.lanes import Kind, Lanes
 from presence_actors.core.replica.webhooks.delivery import Deliveries
+from presence_actors.core.replica.webhooks.lanes import Kind, Lanes
 
 GUESTS = 600
 TICK_MS = 100

@@ -9,10 +9,8 @@ from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, TRIGGER_AFTER_MS_MAX
 from presence_actors.core.messages import TriggerOrder, Verdict
-from presence_actors.core.shared.triggers import home_of, trigger_key
+from presence_actors.core.shared.trigger_records import home_of, trigger_key
 from presence_actors.core.vocabulary import Err, ErrorCode
-
-__all__ = ["TriggerCommands"]
 
 
 class TriggerCommands:

@@ -33,8 +33,6 @@ from presence_actors.actors.settings import Settings
 from presence_actors.core.instants import Instant
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
-__all__ = ["MachineWatch", "for_this_release", "prepare_start", "require_ready"]
-
 _log = logging.getLogger(__name__)
 
 _REPORT: Final = "import presence_actors.actors.release as release; release.print_installation()"
@@ -154,7 +152,7 @@ def hindrance_on(settings: Settings, machine: str, *, is_vacant: bool = True) ->
     # Ray sends a local function with its code, so the machine needs no package of ours.
     def check(encoded: bytes) -> str:
         try:
-            from presence_actors.actors.control.machine_checks import hindrance_here  # noqa: PLC0415, PLW0406
+            from presence_actors.actors.machine_checks import hindrance_here  # noqa: PLC0415, PLW0406
         except ImportError as error:
             return f"its Python cannot load the release ({error})"
         return hindrance_here(encoded, is_vacant=is_vacant)

@@ -1,6 +1,5 @@
 """Sets and cancels triggers for gateways. A replica decides, so that no gateway loads a room."""
 
-from collections.abc import Iterable
 from typing import Final
 
 from crdt import Key, Row
@@ -8,13 +7,10 @@ from presence_actors.core.ids import zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TRIGGERS_PER_SHARD_MAX, TRIGGERS_PER_TARGET_MAX
 from presence_actors.core.messages import TriggerOrder, Verdict
-from presence_actors.core.replica.confirmations import Confirmations
 from presence_actors.core.replica.context import Context
-from presence_actors.core.replica.gateways.attachments import AttachedGateway
-from presence_actors.core.replica.records.durable import DurableRecords
-from presence_actors.core.replica.writer import Writer
-from presence_actors.core.shared.rules import changed_at, is_on
-from presence_actors.core.shared.triggers import (
+from presence_actors.core.replica.webhooks.triggers import Triggers
+from presence_actors.core.shared.rules import Markers, changed_at, is_on
+from presence_actors.core.shared.trigger_records import (
     TriggerValue,
     armed,
     ended,
@@ -23,10 +19,8 @@ from presence_actors.core.shared.triggers import (
     nameless_key,
     trigger_in,
 )
-from presence_actors.core.triggers import Outcome
+from presence_actors.core.trigger_views import Outcome
 from presence_actors.core.vocabulary import ErrorCode
-
-__all__ = ["TriggerOrders"]
 
 _NO_WEBHOOK: Final = (
     "a trigger needs a webhook, and zone {} has none; start it with --webhook and "
@@ -41,40 +35,32 @@ _SHARD_FULL: Final = (
 
 
 class TriggerOrders:
-    """Executes the orders that one replica gets."""
+    """Decides the orders that one replica gets. Its machine writes the records and answers."""
 
     def __init__(
-        self,
-        context: Context,
-        records: DurableRecords,
-        writer: Writer,
-        confirmations: Confirmations,
+        self, context: Context, markers: Markers, triggers: Triggers, *, has_webhook: bool
     ) -> None:
         self._context = context
-        self._records = records
-        self._writer = writer
-        self._confirmations = confirmations
+        self._markers = markers
+        self._triggers = triggers
+        self._has_webhook = has_webhook
 
-    def execute(self, attachment: AttachedGateway, orders: Iterable[TriggerOrder]) -> None:
-        """Refuse each order, or write it and answer once it is saved."""
-        for order in orders:
-            if (refusal := self._refusal(order)) is not None:
-                attachment.gather_answer(Verdict(order.request, *refusal))
-                continue
-            record = self._record_for(order)
-            answer = Verdict(order.request, ended=self._ends_one(order, record))
-            if record is not None:
-                self._records.erasure.make_room([record], self._context.now)
-                self._writer.write_urgent([record])
-            self._confirmations.hold(answer, attachment.gather_answer)
-
-    def _refusal(self, order: TriggerOrder) -> tuple[ErrorCode, str] | None:
-        if self._records.webhooks is None and not (order.cancels and self._is_armed(order.key)):
-            return ErrorCode.BAD_FRAME, _NO_WEBHOOK.format(zone_of(self._context.node))
-        alike, in_shard = (0, 0) if order.cancels else self._records.triggers.count_of(order.key)
+    def refusal(self, order: TriggerOrder) -> Verdict | None:
+        """Return the answer to an order that cannot be executed."""
+        if not self._has_webhook and not (order.cancels and self._is_armed(order.key)):
+            message = _NO_WEBHOOK.format(zone_of(self._context.node))
+            return Verdict(order.request, ErrorCode.BAD_FRAME, message)
+        alike, in_shard = (0, 0) if order.cancels else self._triggers.count_of(order.key)
         if alike >= TRIGGERS_PER_TARGET_MAX:
-            return ErrorCode.TOO_MANY, _TARGET_FULL
-        return (ErrorCode.TOO_MANY, _SHARD_FULL) if in_shard >= TRIGGERS_PER_SHARD_MAX else None
+            return Verdict(order.request, ErrorCode.TOO_MANY, _TARGET_FULL)
+        if in_shard >= TRIGGERS_PER_SHARD_MAX:
+            return Verdict(order.request, ErrorCode.TOO_MANY, _SHARD_FULL)
+        return None
+
+    def decide(self, order: TriggerOrder) -> tuple[Row | None, Verdict]:
+        """Return the record to write for an order, if any, and the answer once that is saved."""
+        record = self._record_for(order)
+        return record, Verdict(order.request, ended=self._ends_one(order, record))
 
     def _is_armed(self, key: Key) -> bool:
         durable = self._context.store.durable
@@ -85,7 +71,7 @@ class TriggerOrders:
         stored = self._context.store.durable.get(order.key)
         if not order.cancels:
             return False
-        if stored is None or self._records.erasure.markers.erases(stored):
+        if stored is None or self._markers.erases(stored):
             return record is not None and self._is_armed(order.key)
         if is_on(stored):
             return record is not None
@@ -98,7 +84,7 @@ class TriggerOrders:
 
     def _record_for(self, order: TriggerOrder) -> Row | None:
         """Return the record to write, if any. A repeat leaves what has changed since."""
-        markers, stored = self._records.erasure.markers, self._context.store.durable.get(order.key)
+        markers, stored = self._markers, self._context.store.durable.get(order.key)
         stored = None if stored is None or markers.erases(stored) else stored
         forgotten_at = markers.latest_of(order.key) or WallMs(0)
         if order.is_repeat and stored is not None and changed_at(stored) > order.at:

@@ -11,8 +11,6 @@ from presence_actors.core.limits import RECENT_PER_USER_MAX
 from presence_actors.core.shared.recent import Recent, without_tokens
 from presence_actors.core.shared.rules import Markers
 
-__all__ = ["WebhookLog"]
-
 
 class WebhookLog:
     """Stores those apart that are or were notable. Otherwise the rest would soon push them out."""

@@ -32,8 +32,6 @@ from presence_actors.core.limits import (
 )
 from presence_actors.core.shared.lease import LeaseTable
 
-__all__ = ["Kind", "Lanes", "Waiter"]
-
 #: The turns of one event. Many in a row may find that there is nothing to post.
 _STEP: Final = 200
 #: Retries after this many attempts or more rank alike.

@@ -10,17 +10,6 @@ import msgspec
 from presence_actors.core.ids import Namespace, ShardId, UserId
 from presence_actors.core.instants import WallMs
 
-__all__ = [
-    "ExplainedTrigger",
-    "ListedTrigger",
-    "Outcome",
-    "TriggerQuestion",
-    "TriggerSlice",
-    "Wait",
-    "describe_unposted",
-    "describe_wait",
-]
-
 #: The user and the kind in the key of a trigger. A shard lists its triggers in their order.
 Place = tuple[str, str]
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from presence_actors.core.commands import FindSources, WhenGone
 from presence_actors.core.ids import ShardId, UserId, room_name
 from presence_actors.core.online import TriggerWalk
-from presence_actors.core.shared.triggers import trigger_key
-from presence_actors.core.triggers import ListedTrigger, TriggerQuestion, TriggerSlice
+from presence_actors.core.shared.trigger_records import trigger_key
+from presence_actors.core.trigger_views import ListedTrigger, TriggerQuestion, TriggerSlice
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.http.calls import Call
 from presence_actors.edge.http.notable import USERS_AT_ONCE, excused_among, wants_notable
@@ -22,17 +22,6 @@ from presence_actors.edge.http.responses import answer
 from presence_actors.wire.http_bodies import BackBody, TriggerBody, back_of, trigger_of
 from presence_actors.wire.peer import TRIGGERS_SUBJECT
 from presence_actors.wire.validation import FrameRefused, identifier, room_topic
-
-__all__ = [
-    "BackSet",
-    "TriggerCancelled",
-    "TriggerSet",
-    "cancel",
-    "cancel_back",
-    "page",
-    "set_back",
-    "set_trigger",
-]
 
 
 class _Last(msgspec.Struct, frozen=True, array_like=True):

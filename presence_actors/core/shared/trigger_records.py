@@ -43,32 +43,7 @@ from presence_actors.core.shared.rules import (
     rule_key,
 )
 from presence_actors.core.stored import StoredShard
-from presence_actors.core.triggers import Outcome
-
-__all__ = [
-    "Absence",
-    "NamelessValue",
-    "TriggerValue",
-    "absence_in",
-    "armed",
-    "ended",
-    "home_of",
-    "is_back",
-    "is_owed",
-    "last_contact_in",
-    "nameless",
-    "nameless_in",
-    "nameless_key",
-    "names_in",
-    "progress_in_file",
-    "progress_key",
-    "progress_row",
-    "rearmed",
-    "trigger_in",
-    "trigger_key",
-    "unrecorded_until",
-    "without_progress",
-]
+from presence_actors.core.trigger_views import Outcome
 
 _SEPARATOR: Final = "\x1f"
 _IN_ROOMS: Final = (TRIGGER, BACK, PROGRESS)
