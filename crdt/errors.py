@@ -16,10 +16,15 @@ attributes and can be pickled.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+_SYNCHRONISE: Final = (
+    "synchronise the clocks of both machines, or raise drift_ms_max on every one of them"
+)
+_DROP: Final = "drop the message; the sender or the transport is faulty"
 
 
 class Vector(Protocol):
@@ -49,14 +54,16 @@ class CrdtError(ValueError):
 class StampTooFar(CrdtError):
     """A stamp is ahead of the local clock by more than the drift bound."""
 
-    def __init__(self, stamp: int, wall_ms: int, drift_ms_max: int) -> None:
+    def __init__(
+        self, stamp: int, wall_ms: int, drift_ms_max: int, remedy: str = _SYNCHRONISE
+    ) -> None:
         super().__init__(
             f"stamp {stamp}",
             f"it is {(stamp >> 16) - wall_ms} ms ahead of the local clock ({wall_ms} ms), "
             f"more than drift_ms_max ({drift_ms_max} ms) allows",
-            "synchronise the clocks of both machines, or raise drift_ms_max on every one of them",
+            remedy,
         )
-        self.args = (stamp, wall_ms, drift_ms_max)
+        self.args = (stamp, wall_ms, drift_ms_max, remedy)
         self.stamp = stamp
         self.wall_ms = wall_ms
         self.drift_ms_max = drift_ms_max
@@ -65,9 +72,8 @@ class StampTooFar(CrdtError):
 class DecodeError(CrdtError):
     """External input is malformed."""
 
-    def __init__(self, where: str, problem: str) -> None:
-        super().__init__(where, problem, "drop the message; the sender or the transport is faulty")
-        self.args = (where, problem)
+    def __init__(self, where: str, problem: str, remedy: str = _DROP) -> None:
+        super().__init__(where, problem, remedy)
 
 
 class BaseNotSeen(CrdtError):

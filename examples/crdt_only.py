@@ -11,18 +11,18 @@ import time
 from crdt import ReplicatedMap
 
 left, right = ReplicatedMap(), ReplicatedMap(clock=lambda: time.time() + 0.9)
-left.set("bob", "here")
-right.set("alice", "writing")
-right.set("carol", "here too")
-print(f"apart:    left has {dict(left.items())}; right has {dict(right.items())}")
+left["bob"] = "here"
+right["alice"] = "writing"
+right["carol"] = "here too"
+print(f"apart:    left has {dict(left)}; right has {dict(right)}")
 
 delta = right.delta_for(left.seen())
 print(f"to left:  {left.merge(delta)}, and the second time {left.merge(delta)}")
 
-left.set("alice", "reading")  # It wins over the faster clock, since left has seen that write.
-left.delete("carol")
+left["alice"] = "reading"  # It wins over the faster clock, since left has seen that write.
+del left["carol"]
 while part := left.delta_for(right.seen(), limit=2):
     print(f"to right: {right.merge(part)}")
 
-print(f"together: right has {dict(right.items())}")
-print(f"equal:    {left.items() == right.items()}")
+print(f"together: right has {dict(right)}")
+print(f"equal:    {left == right}")

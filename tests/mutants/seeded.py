@@ -454,6 +454,14 @@ MUTANTS: Final = (
         "another_copy",
     ),
     Mutant(
+        "keep a restamped write in the vector",
+        "crdt/replicated_map.py",
+        "dict(whole.new.without(ahead_origins).pairs())",
+        "dict(whole.new.pairs())",
+        "tests/unit/crdt/test_replicated_map.py",
+        "restamped",
+    ),
+    Mutant(
         "attach again on every beat while the own worker is not synced",
         "presence_actors/core/gateway/upstream/workers.py",
         "if is_retiring else best == preferred",

@@ -1,12 +1,14 @@
 """Copies converge to a plain model, whatever becomes of their deltas and however clocks differ."""
 
+import contextlib
+import copy
 from itertools import permutations
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import ReplicatedMap
+from crdt import ReplicatedMap, StampTooFar
 
 pytestmark = pytest.mark.slow
 
@@ -18,6 +20,12 @@ STEPS = st.one_of(
     # Any delta so far, to its asker or to another copy. Those that are never drawn are lost.
     st.tuples(st.just("deliver"), st.just(-1) | st.integers(0, 99), st.none() | COPIES),
     st.tuples(st.just("skew"), COPIES, st.integers(-20, 20)),
+    st.tuples(st.just("restart"), COPIES),
+)
+DAY = 86_400
+WRONG_CLOCKS = st.one_of(
+    st.tuples(st.just("skew"), COPIES, st.sampled_from([0, DAY, DAY, -DAY])),
+    st.tuples(st.just("restamp"), COPIES),
 )
 
 
@@ -64,6 +72,14 @@ class Play:
     def skew(self, n, seconds):
         self.skews_s[n] = seconds
 
+    def restart(self, n):
+        self.copies[n] = copy.copy(self.copies[n])
+
+    def restamp(self, n):
+        before = self.copies[n].items()
+        self.copies[n].restamp()
+        assert self.copies[n].items() == before
+
     def settle(self, copies):
         for asker, sender in 2 * [*permutations(copies, 2)]:
             assert not all(self.sync(asker, sender, 2) for _ in range(5)), "it never ends"
@@ -83,3 +99,17 @@ def test_copies_converge_to_the_last_write_of_each_key(steps) -> None:
         writes = [(time, value) for time, _, at, value in play.writes if at == key]
         last = max((time for time, _ in writes), default=None)
         assert settled.get(key) in ([value for time, value in writes if time == last] or [None])
+
+
+@given(st.lists(STEPS | WRONG_CLOCKS, min_size=10, max_size=60), st.booleans())
+def test_copies_converge_after_wrong_clocks_once_they_restamp_or_that_day_has_come(
+    steps, restamps
+) -> None:
+    play = Play()
+    for name, *arguments in steps:
+        with contextlib.suppress(StampTooFar):
+            getattr(play, name)(*arguments)
+    for n in range(4):
+        play.skew(n, 0 if restamps else DAY)
+        play.restamp(n)
+    play.settle(range(4))
