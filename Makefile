@@ -209,7 +209,7 @@ regressions: $(STAMP)
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
 	$(BIN)/python -m tests.mutants $(ARGS)
 
-rivals: $(STAMP) examples/rivals/node_modules  ## put ours and real rivals under the same faults (ROWS=cut SYSTEMS="redis ours" for a part)
+rivals: $(STAMP)  ## put ours and real rivals under the same faults (ROWS=cut SYSTEMS="redis ours" for a part)
 	PRESENCE=$(BIN)/presence PYTHON=$(BIN)/python examples/rivals/run $(ARGS)
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")

@@ -146,10 +146,14 @@ export class Heartbeat {
     if (this.#hasSlept) link.tell()
   }
 
-  /** Ping periodically, regardless of other traffic, because an open connection may be dead. */
+  /**
+   * Ping periodically, regardless of other traffic, because an open connection may be dead.
+   * The wait counts from the last frame, since the service relies on how soon a client notices that.
+   */
   #beat() {
     const { welcome, random } = this.#owner
-    this.#setTimer(welcome().heartbeat_ms * (0.8 + 0.2 * random()), () => this.#sendHeartbeat())
+    const waitMs = welcome().heartbeat_ms * (0.8 + 0.2 * random()) - (now() - this.receivedAt)
+    this.#setTimer(Math.max(0, waitMs), () => this.#sendHeartbeat())
   }
 
   /**

@@ -858,6 +858,20 @@ test("an unresponsive gateway makes the state stale, and another one is tried", 
   assert.equal(watch.statuses.get("bob").as_of, undefined)
 })
 
+test("another gateway is tried within a heartbeat and 15 s of the last frame, also if that was no pong", async () => {
+  for (const unanswered of [0, 1, 2]) {
+    const peer = new Peer(["ws://one", "ws://two"], { random: () => 0.999 })
+    await peer.stand({ heartbeat_ms: 25_000, lease_ms: 60_000 })
+    for (let ping = 0; ping < unanswered; ping++) {
+      await peer.pass(ping ? 5_000 : 25_000)
+      assert.equal(peer.said().pop().type, "ping")
+      await peer.tell({ type: "status", user: "bob", status: "online" })
+    }
+    for (let second = 0; second < 40; second++) await peer.pass(1_000)
+    assert.equal(peer.sockets[1]?.url, "ws://two/ws", `${unanswered}`)
+  }
+})
+
 test("a gateway that answers late keeps its client", async () => {
   for (const isGreeted of [false, true]) {
     const { peer, room, watch, views } = await silent()

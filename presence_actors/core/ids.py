@@ -30,6 +30,8 @@ ConnectionId = NewType("ConnectionId", int)
 RequestId = NewType("RequestId", int)
 
 DEFAULT_NAMESPACE: Final = Namespace("default")
+#: How the session id of a stock client begins (`core.gateway.sessions.guest_slots`).
+GUEST_PREFIX: Final = "guest-"
 #: The `sub` of the tokens of the kits and the command line, and that of the console.
 BACKEND_USER: Final = UserId("(backend)")
 CONSOLE_USER: Final = UserId("(console)")

@@ -1142,6 +1142,14 @@ MUTANTS: Final = (
         "resumes_behind",
     ),
     Mutant(
+        "overlap the whole lease with the wait for a punctual client",
+        _RETURNS,
+        "max(0, knobs.lost_grace_ms - punctual_ms)",
+        "knobs.lease_ms",
+        "tests/simulation/test_overlapping_waits.py",
+        "cut_then_lost",
+    ),
+    Mutant(
         "give no more time when a silent gateway is found dead",
         _RETURNS,
         "trace is Trace.LOST and found_dead_at >= lost_at",

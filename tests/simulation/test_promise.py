@@ -155,7 +155,9 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
         world.run(KNOBS.lost_grace_ms + 10_000)
         assert looks(alice) == {Look.MAYBE_PRESENT}
         (world.clear_machine if evidence == "return" else world.remove_machine)("a/w0")
-    world.run(KNOBS.lost_grace_ms - 1_000)
+    # After a long silence, only the time to notice and to return is left.
+    notice_ms = KNOBS.heartbeat_ms + 15_000 + KNOBS.grace_connection_ms
+    world.run((KNOBS.lost_grace_ms if evidence == "restart" else notice_ms) - 1_000)
     assert looks(alice) == {Look.MAYBE_PRESENT}
     world.run(6_000)
     assert (looks(alice), alice.machine.view(ROOM).quality) == ({Look.ABSENT}, Quality.COMPLETE)

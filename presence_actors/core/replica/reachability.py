@@ -5,7 +5,7 @@ second up to date. `Orphans` finds the unreachable nodes, and the entries of los
 incarnations and retired zones.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import msgspec
@@ -33,6 +33,7 @@ from presence_actors.core.replica.gateways.liveness import GatewayLiveness
 from presence_actors.core.replica.peers.gossip import Gossip, Peer
 from presence_actors.core.shared.cursors import is_departed
 from presence_actors.core.shared.returns import ShardMemory
+from presence_actors.core.values import is_punctual
 
 
 class Readiness:
@@ -157,6 +158,7 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
+            context.returns.flagging.update(filter(self._liveness.__contains__, promise.flagging))
         if promise.found_dead_ms is not None:
             self._liveness.note_found_dead(promise.found_dead_ms, context.now)
         if promise.memory and promise.ready and is_level and not self.memory.is_settled:
@@ -245,6 +247,8 @@ class Orphans:
         self._gateways: Final = gateways
         self._knobs: Final = context.knobs
         self._started: Final = context.now.wall
+        #: The gateways of which only slow entries are left. No further sweep reads through those.
+        self._only_slow: set[NodeId] = set()
         #: {worker that rests or has rested: when its rest ended, or None}.
         self._resting: dict[NodeName, Instant | None] = {}
 
@@ -259,7 +263,24 @@ class Orphans:
         ended = self._resting[name]
         return ended is None or now.instant - ended < self._knobs.unreachable_after_ms
 
-    def of_gateway(self, gateway: NodeId, now: Now, *, is_leader: bool) -> list[Row]:
+    def of_punctual_clients(self, now: Now, *, is_leader: bool) -> list[Row]:
+        """Return the next entries to end of the gateways whose slow clients are still awaited."""
+        self._only_slow.intersection_update(self._gateways.partly_overdue)
+        for gateway in self._gateways.partly_overdue:
+            if gateway not in self._only_slow:
+                if rows := self.of_gateway(gateway, now, is_leader=is_leader, where=is_punctual):
+                    return rows
+                self._only_slow.add(gateway)
+        return []
+
+    def of_gateway(
+        self,
+        gateway: NodeId,
+        now: Now,
+        *,
+        is_leader: bool,
+        where: Callable[[Row], bool] | None = None,
+    ) -> list[Row]:
         """Return the next entries of an overdue gateway that are ours to end.
 
         Those have the origin of this worker or, for the zone's leader, of one that the shard has
@@ -278,7 +299,7 @@ class Orphans:
             return is_heir and self._store.is_over(origin, now, after_ms=after_ms)
 
         origins = [*filter(is_ours, self._store.origins())]
-        rows = self._store.some_entries(gateway, origins, DUE_AT_ONCE)
+        rows = self._store.some_entries(gateway, origins, DUE_AT_ONCE, where)
         return self._given_up(rows, now) if gateway in self._gateways.lapsed else rows
 
     def _given_up(self, rows: list[Row], now: Now) -> list[Row]:

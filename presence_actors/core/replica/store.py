@@ -106,12 +106,18 @@ class ShardStore:
         numbers = np.unique(table.holders.take(rows[table.statuses.take(rows) > 0]))
         return [NodeId(columns.entries.holders[number]) for number in numbers.tolist()]
 
-    def some_entries(self, holder: NodeId, origins: Collection[Origin], count: int) -> list[Row]:
-        """Return up to `count` live entries of a gateway that have one of these origins."""
+    def some_entries(
+        self,
+        holder: NodeId,
+        origins: Collection[Origin],
+        count: int,
+        where: Callable[[Row], bool] | None = None,
+    ) -> list[Row]:
+        """Return up to `count` live entries of a gateway with one of these origins, and `where`."""
         entries = self.presence.columns.entries
         names, origin_at = entries.origins.names, entries.table.origins_at
         rows = filter(lambda row: names[origin_at[row]] in origins, entries.holder_rows(holder))
-        return sorted(map(entries.row, islice(rows, count)))
+        return sorted(islice(filter(where, map(entries.row, rows)), count))
 
     def has_entries(self, holder: NodeId) -> bool:
         """Return whether a gateway holds any live entry."""

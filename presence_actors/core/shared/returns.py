@@ -15,6 +15,12 @@ The holder of a lost session asks that of `Returns`, with what the client needs 
 may have resumed at any of them. If a silent one is found dead, she gets as long as its own clients,
 unless her `Trace` shows that she was not there.
 
+A gateway that is cut off may serve until just before it is found dead, and only then lose its
+power. So its clients' time counts from that finding. A *punctual* client, which keeps the times of
+docs/protocol.md, needs less than `lost_grace_ms` to notice and return. The rest of its wait runs
+from its last contact, and so overlaps with the gateway's lease. All others are *slow*: stock
+clients, HTTP sessions, devices that have been dormant, and any client of which that is not known.
+
 `kept_out_until` is set by `GatewayReturns.keep_out`, the one call for all that keeps clients out.
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
 
@@ -38,6 +44,8 @@ from presence_actors.core.messages import Beat, Memory, Roster
 from presence_actors.core.trigger_views import Wait
 
 LONG_AGO: Final = -sys.maxsize
+#: How long after a missed heartbeat a punctual client tries another gateway, at the latest.
+_GIVES_UP_MS: Final = 15_000
 
 
 class News(NamedTuple):
@@ -85,6 +93,8 @@ class Returns:
     >>> returns = GatewayReturns(Knobs(), now)
     >>> returns.due(0, 15_000, now)
     15000
+    >>> [returns.due(0, 15_000, now, 5_000, is_punctual=one) for one in (False, True)]
+    [80000, 75000]
     >>> returns.keep_out(now)
     >>> returns.due(0, 15_000, now)
     85000
@@ -100,6 +110,10 @@ class Returns:
         #: What a client needs once nothing keeps her out: her longest backoff, and a grace period.
         self._backoff_ms = knobs.reconnect_ms_max + knobs.grace_connection_ms
         self._refused_until = LONG_AGO
+        notices_ms = knobs.heartbeat_ms + _GIVES_UP_MS
+        punctual_ms = max(knobs.grace_gateway_ms, notices_ms + knobs.grace_connection_ms)
+        #: How much of `lost_grace_ms` a punctual client can spare after a gateway is found dead.
+        self._overlap_ms = max(0, knobs.lost_grace_ms - punctual_ms)
 
     def kept_out_until(self, now: Now) -> int:
         """Return until when clients that were kept out may still return."""
@@ -112,22 +126,41 @@ class Returns:
         now: Now,
         found_dead_at: int = LONG_AGO,
         trace: Trace = Trace.LOST,
+        *,
+        is_punctual: bool = False,
     ) -> int:
         """Return when a client will have had her chance, unless something else happens."""
-        usual, moved = lost_at + needs_ms, found_dead_at + self._knobs.lost_grace_ms
+        began = self._overlapped(lost_at, found_dead_at) if is_punctual else found_dead_at
+        usual, moved = lost_at + needs_ms, self.soonest_end(began)
         may_have_moved = trace is Trace.LOST and found_dead_at >= lost_at
         latest = usual + self._knobs.unreachable_ms_max
         due = min(max(usual, moved if may_have_moved else usual, self.kept_out_until(now)), latest)
         return max(due, moved) if trace is Trace.NONE else due
 
+    def _overlapped(self, heard_at: int, found_dead_at: int) -> int:
+        """Return from when `lost_grace_ms` counts for a punctual client of a dead gateway."""
+        return max(min(heard_at, found_dead_at), found_dead_at - self._overlap_ms)
+
+    def soonest_end(self, heard_at: int) -> int:
+        """Return before when no client of a gateway is given up that was last heard then."""
+        return heard_at + self._knobs.lost_grace_ms
+
     def has_had_chance(
-        self, lost_at: int, needs_ms: int, news: News, now: Now, trace: Trace = Trace.LOST
+        self,
+        lost_at: int,
+        needs_ms: int,
+        news: News,
+        now: Now,
+        trace: Trace = Trace.LOST,
+        *,
+        is_punctual: bool = False,
     ) -> bool:
         """Return whether a client that was lost then would have been seen by now."""
-        return news.heard_at >= self.due(lost_at, needs_ms, now, news.found_dead_at, trace)
+        due = self.due(lost_at, needs_ms, now, news.found_dead_at, trace, is_punctual=is_punctual)
+        return news.heard_at >= due
 
     def is_overdue(self, silent_ms: int, dead_at: int | None, news: News, now: Now) -> bool:
-        """Return whether the clients of a silent gateway, which may be dead, are given up."""
+        """Return whether all clients of a silent gateway, which may be dead, are given up."""
         needs_ms = self._knobs.lost_grace_ms
         is_too_long = silent_ms >= self._knobs.unreachable_ms_max
         if dead_at is None:
@@ -241,6 +274,8 @@ class WorkerReturns(Returns):
         self.zone_began: int = now.instant
         self._roster = Roster()
         self._gateways: dict[NodeId, _Gateway] = {}
+        #: The gateways whose rows tell which sessions are slow, also the last dead one of a seat.
+        self.flagging: set[NodeId] = set()
         #: When a gateway last said that it lacks each shard.
         self._lacked_at: dict[ShardId, int] = {}
 
@@ -248,12 +283,15 @@ class WorkerReturns(Returns):
         """Set which gateways have ended, and which may be running."""
         self._roster = roster or Roster()
         self._gateways = {g: one for g, one in self._gateways.items() if g in self._roster.running}
+        self.flagging &= {*self._roster.running, *self._roster.ended.values()}
 
     def note_beat(self, gateway: NodeId, beat: Beat, now: Now) -> None:
         """Record a gateway's report."""
         closed_until = now.instant + beat.closed_ms if beat.closed_ms else LONG_AGO
         self._gateways[gateway] = _Gateway(now.instant, now.instant - beat.runs_ms, closed_until)
         self.note_refusals(beat.awaits_ms, now)
+        if beat.flags_slow:
+            self.flagging.add(gateway)
         for shard in beat.lacks:
             self._lacked_at[shard] = now.instant
         if beat.restarted_ms is not None:
@@ -263,6 +301,18 @@ class WorkerReturns(Returns):
             self._outage_ms -= earlier_ms
             self.restart_ms = self._knobs.returns_ms(max(0, self._outage_ms))
             self.had_clients = True
+
+    def are_punctual_overdue(
+        self, gateway: NodeId, heard_at: int, dead_at: int, news: News, now: Now
+    ) -> bool:
+        """Return whether the entries of a dead gateway that are not flagged as slow are given up.
+
+        Never so unless it is known to flag them, which a gateway of release 0.5.0 does not.
+        """
+        lost_at, needs_ms = self._overlapped(heard_at, dead_at), self._knobs.lost_grace_ms
+        return gateway in self.flagging and self.has_had_chance(
+            lost_at, needs_ms, news, now, is_punctual=True
+        )
 
     def refusals_ms(self, now: Now) -> int:
         """Return `awaits_ms` for a `BeatAck`."""

@@ -286,8 +286,7 @@ class Heartbeats:
     def begin_prompts(self, connection: Connection, *, dormant_ms: int) -> None:
         """Prompt this client from now on, unless it is only throttled under a long lease."""
         if connection.may_be_dormant and dormant_ms:
-            connection.dormant_since = self._context.after(-dormant_ms)
-            self._dormant.renew(connection.id, self._context.after(self._answer_ms - dormant_ms))
+            self._begin_dormancy(connection, self._context.after(-dormant_ms))
             if dormant_ms >= self._answer_ms:
                 self._show_dormancy(connection)  # Otherwise it would be `online` for a tick.
         if connection.may_be_dormant or self._lease_ms < _THROTTLED_MS:
@@ -330,6 +329,12 @@ class Heartbeats:
                 self._show_dormancy(connection)
         return over
 
+    def _begin_dormancy(self, connection: Connection, since: Instant) -> None:
+        connection.dormant_since = since
+        self._dormant.renew(connection.id, Instant(since + self._answer_ms))
+        if session := connection.session and self._context.sessions.get(connection.session):
+            self._context.registry.flag_slow(session)
+
     def _show_dormancy(self, connection: Connection) -> None:
         session = connection.session and self._context.sessions.get(connection.session)
         if session is not None and session.connection == connection.id:
@@ -339,8 +344,7 @@ class Heartbeats:
     def _note_dormancy(self, connection: Connection, *, is_dormant: bool) -> None:
         """Note an answer of a client that may be dormant."""
         if is_dormant and connection.dormant_since is None:
-            connection.dormant_since = self._context.now.instant
-            self._dormant.renew(connection.id, self._context.after(self._answer_ms))
+            self._begin_dormancy(connection, self._context.now.instant)
         elif not is_dormant and connection.dormant_since is not None:
             connection.dormant_since = None
             self._dormant.release(connection.id)

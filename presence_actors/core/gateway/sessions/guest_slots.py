@@ -30,7 +30,7 @@ from crdt import Row, epoch_resume
 from presence_actors.core.entries import Device, Meta
 from presence_actors.core.gateway.sessions.session import VACANT, Session, State
 from presence_actors.core.gateway.topics.views import TopicView
-from presence_actors.core.ids import NodeId, SessionId, Topic, UserId
+from presence_actors.core.ids import GUEST_PREFIX, NodeId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.messages import PRESENCE
@@ -41,7 +41,6 @@ from presence_actors.core.values import EntryValue, decode_entry
 #: higher slot may get a different slot of the same user.
 SLOTS_SEARCHED: Final = 16
 
-_GUEST: Final = "guest"
 IsFree = Callable[[SessionId], bool]
 
 #: Resume numbers count quarter seconds since 1 January 2023, so 31 bits last until 2040.
@@ -55,7 +54,7 @@ def guest_session(family: str, slot: int) -> SessionId:
     >>> guest_session("6d0f", 2)
     'guest-6d0f-2'
     """
-    return SessionId(f"{_GUEST}-{family}-{slot}")
+    return SessionId(f"{GUEST_PREFIX}{family}-{slot}")
 
 
 def slots(family: str) -> Iterable[SessionId]:
@@ -127,7 +126,7 @@ def is_vacant(row: Row | None) -> bool:
 
 def has_siblings(view: TopicView | None, session: Session) -> bool:
     """Return whether the view of a user's topic shows another slot of a guest's family."""
-    prefix = f"{_GUEST}-{session.family}-"
+    prefix = f"{GUEST_PREFIX}{session.family}-"
     rows = () if view is None else view.rows[PRESENCE].values()
     return any(
         row.live and row.key[2].startswith(prefix) and row.key[2] != session.session for row in rows

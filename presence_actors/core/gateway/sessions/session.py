@@ -225,6 +225,7 @@ class Session:
         "idle",
         "intent",
         "is_dormant",
+        "is_slow",
         "key",
         "last_frame_at",
         "leaving",
@@ -301,6 +302,9 @@ class Session:
         self.used_at = since
         #: Whether the client has been dormant for long enough to show it; see `Heartbeats`.
         self.is_dormant = False
+        #: Whether it has posted over HTTP or been dormant here, so that it may notice late when a
+        #: gateway dies. That lasts, since the news of a further time may die with the gateway.
+        self.is_slow = posted is not None
         #: The status that the user chose for all devices.
         self.intent = IntentStatus.NONE
         #: The intent in the client's hello and when it was made, until the user's topic has loaded.
@@ -452,6 +456,7 @@ class Session:
             profile_at=entry.profile_at and max(entry.profile_at, shown_from),
             stays_visible=entry.stays_visible,
             used_at=None if topic != self.topic or self.is_in_use else self.used_at,
+            is_slow=self.is_slow,
         )
         if self.overdue is not None:
             value = as_overdue(value, self.overdue.wall)

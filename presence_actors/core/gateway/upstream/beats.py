@@ -124,6 +124,7 @@ class Beats:
             runs_ms=context.now.instant - context.started,
             restarted_ms=self._restart.restarted_ms(),
             lacks=self._lacks,
+            flags_slow=True,
         )
 
     def _relay_requests(self, state: WorkerState) -> _Relays:

@@ -26,7 +26,7 @@ from presence_actors.core.messages import GatewayReport, Roster
 from presence_actors.core.replica.gateways.attachments import AttachedGateway
 from presence_actors.core.shared.contact import Finding, PeerState
 from presence_actors.core.shared.placement import worker_beside
-from presence_actors.core.shared.returns import LONG_AGO, News, Returns
+from presence_actors.core.shared.returns import LONG_AGO, News, WorkerReturns
 
 #: Delays count in steps of `gossip_idle_ms` divided by this, so that quick links report none.
 _STEPS_PER_ROUND: Final = 2
@@ -58,7 +58,7 @@ class _Contact:
 class GatewayLiveness:
     """Tracks the last contact with each incarnation that may be running or has entries."""
 
-    def __init__(self, zone: ZoneId, knobs: Knobs, returns: Returns) -> None:
+    def __init__(self, zone: ZoneId, knobs: Knobs, returns: WorkerReturns) -> None:
         self._returns: Final = returns
         self._zone: Final = zone
         self._knobs: Final = knobs
@@ -71,6 +71,8 @@ class GatewayLiveness:
         self._rosters: dict[ZoneId, Roster | None] = {zone: None}
         #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
         self.silent: dict[NodeId, WallMs] = {}
+        #: The dead ones of our zone whose punctual clients are overdue, but not yet the slow ones.
+        self.partly_overdue: list[NodeId] = []
         #: {gateway: `Beat.lapsed` of its newest beat}, unless that is empty.
         self.lapses: dict[NodeId, tuple[NodeId, ...]] = {}
         #: As of the last `sweep`: the lapsed gateways, the workers that were lost with them, and
@@ -256,8 +258,8 @@ class GatewayLiveness:
         self.is_left_behind = bool(ours) and {*serving}.isdisjoint(ours)
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
-        """Update `silent`, and return the gateways of our zone whose clients are overdue."""
-        self.silent, overdue = {}, []
+        """Update `silent`, and return the gateways of our zone whose clients are all overdue."""
+        self.silent, self.partly_overdue, overdue = {}, [], []
         if self.has_lapses:
             self._count_lapses(now)
         due = {
@@ -291,6 +293,10 @@ class GatewayLiveness:
             self.silent[gateway] = contact.silent_since or now.wall
             if is_overdue and zone_of(gateway) == self._zone:
                 overdue.append(gateway)
+            elif dead_at is not None and self._returns.are_punctual_overdue(
+                gateway, contact.at, dead_at, news, now
+            ):
+                self.partly_overdue.append(gateway)
         return overdue
 
     def _follow_given_up(self, now: Now, has_entries: Callable[[NodeId], bool]) -> None:

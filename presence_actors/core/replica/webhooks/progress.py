@@ -446,7 +446,7 @@ class Progress:
         wall, heard_at = self._context.now.wall, last_contact_in(record)
         if watch.absence is not None and heard_at is not None:
             # The file of a machine that returns after days. We have been here for her meanwhile.
-            since = WallMs(heard_at + self._context.knobs.lost_grace_ms)
+            since = WallMs(self._context.returns.soonest_end(heard_at))
             if since <= wall:
                 return Absence(max(since, watch.absence.since), since, _LOST, heard_at)
         if not self.is_certain():

@@ -38,7 +38,7 @@ B = ZoneId("b")
 def test_beats_go_to_all_workers_at_once_and_then_at_intervals() -> None:
     """A beat names no stream until a shard uses the worker."""
     trial = Trial()
-    beat = Beat(0, [], lacks=(SHARD,))
+    beat = Beat(0, [], lacks=(SHARD,), flags_slow=True)
     assert trial.runs(0) == {name(W0): [beat], name(W1): [beat]}
     assert trial.runs(BEAT - 1) == {}
     assert len(trial.runs(BEAT)) == 2
@@ -48,7 +48,7 @@ def test_beats_go_to_all_workers_at_once_and_then_at_intervals() -> None:
 def test_a_beat_names_the_stream_and_its_confirmed_attachments() -> None:
     """The worker thus detects a lost attachment. An unconfirmed one may still be in flight."""
     trial = standing()
-    beat = partial(Beat, lacks=(SHARD,))
+    beat = partial(Beat, flags_slow=True, lacks=(SHARD,))
     assert trial.runs(BEAT) == {
         name(W0): [beat(1, [SHARD], BEAT)],
         name(W1): [beat(0, [], BEAT, relays={SHARD: (VersionVector(), 0)})],
@@ -155,7 +155,9 @@ def test_no_worker_is_left_while_the_stall_guard_is_active() -> None:
     trial = standing()
     beats = trial.runs(10 * SILENCE, may_leave=False)
     assert trial.chosen() == W0
-    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000, is_unanswered=True, lacks=(SHARD,))]
+    assert beats[name(W0)] == [
+        Beat(1, [SHARD], 10_000, is_unanswered=True, lacks=(SHARD,), flags_slow=True)
+    ]
 
 
 def test_no_replica_is_chosen_while_all_are_silent() -> None:
