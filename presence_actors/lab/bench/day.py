@@ -21,6 +21,7 @@ from typing import Final
 from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.day_schedule import Schedule
+from presence_actors.lab.bench.generator import WrongState, digest
 from presence_actors.lab.bench.meters import Meter, busy_cpu_s, in_turn
 from presence_actors.lab.bench.results import (
     Day,
@@ -33,7 +34,6 @@ from presence_actors.lab.bench.results import (
     medians,
     ratios,
 )
-from presence_actors.lab.bench.rooms_load import WrongState, digest
 from presence_actors.lab.bench.systems import BASELINE, DaySystem, Running
 
 __all__ = ["measure_day"]

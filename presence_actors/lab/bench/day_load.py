@@ -3,7 +3,6 @@
 import contextlib
 import math
 import secrets
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -13,18 +12,15 @@ from typing import Final
 import msgspec
 
 from presence_actors.lab.bench.day_schedule import Session
-from presence_actors.lab.bench.meters import Processes
+from presence_actors.lab.bench.generator import Generator, WrongState, generator_process
 from presence_actors.lab.bench.plan import DayPlan
-from presence_actors.lab.bench.programs import SOURCES, child_process, require_program
 from presence_actors.lab.bench.results import (
     InvalidRun,
 )
-from presence_actors.lab.bench.rooms_load import WrongState
 from presence_actors.lab.bench.systems import DaySystem, Running
 
 __all__ = ["DayLoad", "Tally", "started"]
 
-_PROGRAM: Final = SOURCES / "day_load" / "main.cjs"
 _CONNECT_S_MAX: Final = 300.0
 #: Ends a run that hangs. It is longer than all limits of the sections together.
 _RUN_S_MAX: Final = 1_200.0
@@ -54,29 +50,8 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
     marks: int
 
 
-class DayLoad:
-    """A running load generator, whose commands `raw/day_load/main.cjs` describes.
-
-    Each method raises `InvalidRun` if the generator has failed.
-    """
-
-    def __init__(self, process: subprocess.Popen[bytes], name: str = "the load generator") -> None:
-        self._name = name
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._commands, self._replies = process.stdin, process.stdout
-        self.cpu = Processes([process.pid], may_exit=True)
-
-    def run(self, command: str, *arguments: object) -> bytes:
-        """Run a command, and return its result as JSON."""
-        with contextlib.suppress(BrokenPipeError):
-            self._commands.write(msgspec.json.encode([command, *arguments]) + b"\n")
-            self._commands.flush()
-        reply = self._replies.readline()
-        _, failed, cause = reply.decode(errors="replace").strip().partition("error: ")
-        if failed or not reply.endswith(b"\n"):
-            raise InvalidRun(f"{self._name} failed: {cause or 'it has exited'}")
-        return reply
+class DayLoad(Generator):
+    """A generator that plays the day, with the commands of `raw/load/day.cjs`."""
 
     def tally(self) -> Tally:
         """Return what the clients have seen."""
@@ -118,13 +93,12 @@ def started(
 
     `slow` is the factor by which the system's timers are stretched.
     """
-    command, key = [require_program("node"), str(_PROGRAM)], secrets.token_hex(32)
-    deadline = min(deadline, time.monotonic() + _RUN_S_MAX)
+    key, deadline = secrets.token_hex(32), min(deadline, time.monotonic() + _RUN_S_MAX)
     with (
         tempfile.TemporaryDirectory(prefix="presence-bench-") as folder,
         system.run(Path(folder), key.encode(), plan.nodes) as running,
         # It stops first, to spare a drain.
-        child_process(command, own_session=True, deadline=deadline) as process,
+        generator_process(deadline) as process,
     ):
         load = DayLoad(process)
         load.run("prepare", running.ports, key, plan.caps, sessions, plan.profiles, slow)

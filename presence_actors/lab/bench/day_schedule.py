@@ -1,6 +1,6 @@
 """Decides from a seed what each user does, and computes what each client must then believe.
 
-`raw/day_load/beliefs.cjs` computes the same checksums from the frames that the clients read.
+`raw/load/beliefs.cjs` computes the same checksums from the frames that the clients read.
 """
 
 import functools

@@ -31,12 +31,12 @@ import numpy as np
 from presence_actors.config import Knobs
 from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.generator import WrongState
 from presence_actors.lab.bench.growth_crowd import Crowd, label_of
 from presence_actors.lab.bench.installations import Installation
 from presence_actors.lab.bench.meters import BatchWaits, Processes, Usage, in_turn, pin
 from presence_actors.lab.bench.plan import GrowthPlan
 from presence_actors.lab.bench.results import InvalidRun
-from presence_actors.lab.bench.rooms_load import WrongState
 from presence_actors.lab.bench.systems import DaySystem, Running, running_installed
 
 __all__ = ["measure_growth", "slowed"]

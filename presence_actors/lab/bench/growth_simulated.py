@@ -19,11 +19,11 @@ import msgspec
 from presence_actors.lab.bench.day_load import DayLoad
 from presence_actors.lab.bench.day_schedule import checksum_of
 from presence_actors.lab.bench.figures import Figure
+from presence_actors.lab.bench.generator import WrongState
 from presence_actors.lab.bench.growth_crowd import Crowd, label_of
 from presence_actors.lab.bench.installations import Installation
 from presence_actors.lab.bench.meters import cores, in_turn
 from presence_actors.lab.bench.plan import GrowthPlan
-from presence_actors.lab.bench.rooms_load import WrongState
 
 __all__ = ["simulate_growth"]
 

@@ -1,7 +1,7 @@
 """A simulated cluster with the day's clients, which meters its state machines and codecs.
 
 It runs as a program, also with the package of another installation. So it imports nothing from this
-folder, and only what release 0.5.0 has. Its commands are those of `raw/day_load/main.cjs`, in
+folder, and only what release 0.5.0 has. Its commands are those of `raw/load/day.cjs`, in
 virtual time.
 """
 

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.errors import PresenceError
+from presence_actors.lab.bench.generator import WrongState, digest
 from presence_actors.lab.bench.meters import Meter, Usage, cores
 from presence_actors.lab.bench.plan import P99_MS_MAX, Plan
 from presence_actors.lab.bench.results import (
@@ -28,7 +29,7 @@ from presence_actors.lab.bench.results import (
     Outcome,
     Skipped,
 )
-from presence_actors.lab.bench.rooms_load import Crowd, WrongState, digest, running_crowd
+from presence_actors.lab.bench.rooms_load import Crowd, running_crowd
 from presence_actors.lab.bench.systems import Running, System
 
 __all__ = ["Deadlines", "measure_system"]

@@ -6,13 +6,14 @@ delivered then.
 """
 
 import contextlib
-import hashlib
 import math
 import random
 import subprocess
 import time
+import zlib
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -21,13 +22,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from presence_actors.errors import UsageError
+from presence_actors.lab.bench.generator import Generator, WrongState, generator_process
 from presence_actors.lab.bench.meters import Meter, Processes, Usage, busy_cpu_s
 from presence_actors.lab.bench.plan import Plan
 from presence_actors.lab.bench.programs import build_c, child_process
 from presence_actors.lab.bench.results import Changes, InvalidRun, Skipped
 from presence_actors.lab.bench.systems import Running, System
 
-__all__ = ["Crowd", "WrongState", "build_generator", "digest", "running_crowd"]
+__all__ = ["Crowd", "build_generator", "running_crowd"]
 
 # --- the generator --------------------------------------------------------------------------------
 
@@ -43,6 +45,31 @@ def build_generator(folder: Path) -> list[str]:
             f"the load generator cannot be built: {reason}",
             remedy="install gcc and the headers of the C library",
         ) from None
+
+
+class RoomsLoad(Generator):
+    """A generator that plays busy rooms, with the commands of `raw/load/rooms.cjs`."""
+
+    def connect(self, system: System, ports: list[int], plan: Plan, *, first: int) -> None:
+        """Connect the plan's clients round-robin to the ports, and let them join their rooms."""
+        how = (system.heartbeat.interval_s, system.dialect == "messages")
+        self.run("joinRooms", ports, first, plan.clients, plan.room_size, *how)
+
+    def change(self, rate: float, senders: list[int], plan: Plan) -> None:
+        """Send one change from each sender in turn."""
+        self.run("changeRooms", rate, senders, plan.patience_s)
+
+    def times(self) -> tuple[bytes, bytes]:
+        """Return the times of the last changes."""
+        return msgspec.json.decode(self.run("roomTimes"), type=tuple[bytes, bytes])
+
+    def beat(self, interval_s: float, seconds: float) -> int:
+        """Send only heartbeats, each client one per interval. Count the completed ones."""
+        return int(self.run("beatRooms", interval_s, seconds))
+
+    def checksums(self) -> list[int]:
+        """Return the checksum of the state that each client has."""
+        return msgspec.json.decode(self.run("roomChecksums"), type=list[int])
 
 
 class CLoad:
@@ -196,18 +223,39 @@ class ExpectedState:
         return [rooms[client // size] for client in range(len(hashes))]
 
 
-def digest(checksums: Iterable[int]) -> str:
-    """Combine the subscribers' checksums into one that is short enough to print."""
-    data = b"".join(checksum.to_bytes(8) for checksum in checksums)
-    return hashlib.blake2b(data, digest_size=6).hexdigest()
-
-
 def _entry_hash(user: int, sequence: int) -> int:
     value = _FNV_OFFSET
     for byte in f'"user-{user}""measured"{sequence}'.encode():
         value = (value ^ byte) * _FNV_PRIME % _MODULUS
     value = (value ^ value >> 32) * _FNV_PRIME % _MODULUS
     return value ^ value >> 32
+
+
+class ExpectedRooms:
+    """The latest change of each client of one load generator, from the schedule alone.
+
+    `raw/load/member.cjs` computes the same checksums from the frames that the subscribers read.
+    """
+
+    def __init__(self, *, first: int, clients: int, room_size: int) -> None:
+        self._first = first
+        self._room_size = room_size
+        self._sequences = [0] * clients
+        self._changes = 0
+
+    def apply(self, senders: Sequence[int]) -> None:
+        """Apply one change of each sender in turn. Changes are numbered from 1."""
+        for sender in senders:
+            self._changes += 1
+            self._sequences[sender] = self._changes
+
+    def checksums(self) -> list[int]:
+        """Return for each client the checksum of its room."""
+        users = enumerate(self._sequences, self._first)
+        lines = (f"user-{user} measured {sequence}" for user, sequence in users)
+        rooms = batched(lines, self._room_size, strict=True)
+        sums = [zlib.crc32("\n".join(sorted(room)).encode()) for room in rooms]
+        return [checksum for checksum in sums for _ in range(self._room_size)]
 
 
 # --- the crowd ------------------------------------------------------------------------------------
@@ -220,15 +268,6 @@ _SETTLE_S: Final = 120.0
 _WARM_UP_RATE: Final = 1_000.0
 
 
-class WrongState(InvalidRun):
-    """After the load has paused, a subscriber's state differs from the schedule."""
-
-    def __init__(self, found: list[int], expected: list[int]) -> None:
-        wrong = sum(one != other for one, other in zip(found, expected, strict=True))
-        super().__init__(f"{wrong:,} of {len(found):,} subscribers have a wrong state")
-        self.checksum, self.expected_checksum = digest(found), digest(expected)
-
-
 class Crowd:
     """Connected clients in rooms of one size.
 
@@ -237,13 +276,20 @@ class Crowd:
     """
 
     def __init__(
-        self, load: CLoad, system: System, running: Running, plan: Plan, *, first: int = 0
+        self,
+        load: CLoad | RoomsLoad,
+        system: System,
+        running: Running,
+        plan: Plan,
+        *,
+        first: int = 0,
     ) -> None:
         self._load = load
         self._server_beats = system.heartbeat.from_server
         self._meter = Meter(running)
         self._plan = plan
-        self.expected = ExpectedState(first=first, clients=plan.clients, room_size=plan.room_size)
+        expected = ExpectedState if isinstance(load, CLoad) else ExpectedRooms
+        self.expected = expected(first=first, clients=plan.clients, room_size=plan.room_size)
         load.connect(system, running.ports, plan, first=first)
         self.verify()
 
@@ -260,12 +306,15 @@ class Crowd:
         busy_s = busy_cpu_s()
         self._meter.start()
         self._load.cpu.start()
-        lags, latencies = self._load.change(rate, senders, self._plan)
+        times = self._load.change(rate, senders, self._plan)
         load = self._load.cpu.used()
         used, ray = self._meter.used()
         busy_s = busy_cpu_s() - busy_s
 
         self.verify()
+        lags, latencies = (
+            self._load.times() if isinstance(self._load, RoomsLoad) else times or (b"", b"")
+        )
         deliveries = account(senders, rate, latencies)
         p50, p99 = map(float, np.percentile(deliveries.latencies_ms, [50, 99]))
         lags_ns = np.frombuffer(lags, dtype=np.int64)
@@ -339,9 +388,13 @@ def running_crowd(
     """Run a load generator with the plan's clients, and stop it on exit.
 
     Args:
-        generator: The result of `build_generator`.
+        generator: The result of `build_generator`, or empty for the one in Node.js.
         first: The number of the first client, which determines its user and its room.
         deadline: The time on the monotonic clock at which the load fails.
     """
+    if not generator:
+        with generator_process(deadline) as process:
+            yield Crowd(RoomsLoad(process), system, running, plan, first=first)
+        return
     with child_process(generator, own_session=True, deadline=deadline) as process:
         yield Crowd(CLoad(process), system, running, plan, first=first)

@@ -143,7 +143,7 @@ def test_a_server_that_drops_profiles_and_activities_gets_no_figures(day_with):
 
 def evaluate(script, given):
     command = [shutil.which("node"), "-p", f"const given = {json.dumps(given)}; {script}"]
-    return json.loads(subprocess.check_output(command, cwd=SOURCES / "day_load"))
+    return json.loads(subprocess.check_output(command, cwd=SOURCES / "load"))
 
 
 def test_a_list_comes_in_frames_of_either_kind_and_marks_come_in_either_form():

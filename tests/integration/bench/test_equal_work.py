@@ -33,8 +33,10 @@ PLAN = Plan(
 )
 
 
-@pytest.fixture(scope="module")
-def generator(tmp_path_factory):
+@pytest.fixture(scope="module", params=["c", "node"])
+def generator(request, tmp_path_factory):
+    if request.param == "node":
+        return []
     try:
         return build_c("change_load", tmp_path_factory.mktemp("generator"))
     except Skipped as reason:

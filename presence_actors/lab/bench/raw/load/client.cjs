@@ -8,7 +8,7 @@ const NAMES_PER_REPEATED_SUB = 50;
 const RETRY_MS_MIN = 1_000;
 
 class Client {
-  /** `crowd` has the settings, and keeps the tally; see `main.cjs`. */
+  /** `crowd` has the settings, and keeps the tally; see `day.cjs`. */
   constructor({ user, server, friends, rooms }, token, crowd) {
     this.user = user;
     this.server = server;

@@ -1,11 +1,6 @@
-// The load generator of the day. It needs no packages.
-//
-// Each line of input is a JSON array: a key of COMMANDS and its arguments. The reply is one line:
-// JSON, or "error: CAUSE" before an exit. Clients keep running between commands.
+// The commands of the day: sessions with friend lists start, change, end and resume.
 const { createHmac } = require("node:crypto");
 const { once } = require("node:events");
-const { writeSync } = require("node:fs");
-const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Worker } = require("node:worker_threads");
 const { Client, HEARTBEAT_MS } = require("./client.cjs");
@@ -195,14 +190,4 @@ const COMMANDS = {
   checksums: () => Array.from(crowd.online.values(), (client) => client.beliefs.checksum()),
 };
 
-process.on("uncaughtException", (error) => {
-  writeSync(1, `error: ${error.message}\n`);
-  process.exit(1);
-});
-
-createInterface({ input: process.stdin })
-  .on("line", async (line) => {
-    const [name, ...values] = JSON.parse(line);
-    console.log(JSON.stringify((await COMMANDS[name](...values)) ?? null));
-  })
-  .on("close", () => process.exit(0));
+module.exports = COMMANDS;
