@@ -41,7 +41,7 @@ await_spare() {
 # Installs the Debian packages of the programs or paths that are missing. Arguments add to the list.
 programs() {
   local line missing=()
-  for line in "cc gcc libc6-dev" "nginx nginx-light" "redis-server redis-server" "npm nodejs npm" \
+  for line in "nginx nginx-light" "redis-server redis-server" "npm nodejs npm" \
     "chromium chromium fonts-dejavu-core" "promtool prometheus" "ip iproute2" "systemd-analyze systemd" "$@"; do
     command -v "${line%% *}" >/dev/null || [[ $line == /* && -e ${line%% *} ]] ||
       read -ra missing <<<"${missing[*]} ${line#* }"

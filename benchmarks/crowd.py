@@ -1,4 +1,4 @@
-"""Minimal WebSocket clients, for the loads that the generators of `presence bench` cannot make.
+"""Minimal WebSocket clients, for the loads that the generator of `presence bench` cannot make.
 
 A full client would spend more on a frame than the gateway does, so the load generator would measure
 itself. These validate only as much as their counts require.

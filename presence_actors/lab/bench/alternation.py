@@ -22,7 +22,7 @@ from presence_actors.lab.bench.meters import Meter, Usage, in_turn
 from presence_actors.lab.bench.plan import Plan, Turns
 from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import Skipped
-from presence_actors.lab.bench.rooms_load import Crowd, build_generator, running_crowd
+from presence_actors.lab.bench.rooms_load import Crowd, running_crowd
 from presence_actors.lab.bench.systems import System
 
 __all__ = ["alternate"]
@@ -53,11 +53,9 @@ def alternate(
     """
     allow_clients(plan.clients, "--clients")
     sections = _sections(plan, turns, skip)
-    if "messages" in turns.parts:
-        system, baseline = (replace(one, dialect="messages") for one in (system, baseline))
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="presence-bench-")))
-        start = partial(_started, plan=plan, folder=folder, generator=build_generator(folder))
+        start = partial(_started, plan=plan, folder=folder)
         step("starting")
         sides = [stack.enter_context(start(system))]
         try:
@@ -85,10 +83,10 @@ class _Side(NamedTuple):
 
 
 @contextlib.contextmanager
-def _started(system: System, *, plan: Plan, folder: Path, generator: list[str]) -> Iterator[_Side]:
+def _started(system: System, *, plan: Plan, folder: Path) -> Iterator[_Side]:
     with (
         system.start(Path(tempfile.mkdtemp(dir=folder))) as running,
-        running_crowd(generator, system, running, plan) as crowd,
+        running_crowd(running, plan) as crowd,
     ):
         yield _Side(Meter(running), crowd)
 
@@ -100,8 +98,8 @@ def _sections(plan: Plan, turns: Turns, skip: Callable[[str], None]) -> dict[str
     sections: dict[str, _Section] = {}
     if "idle" in turns.parts:
         sections["idle"] = partial(_idle, min(plan.seconds, _IDLE_S_MAX))
-    noun = "message" if "messages" in turns.parts else "change"
-    for rate in plan.rates if f"{noun}s" in turns.parts else ():
+    noun = "message" if plan.sends_messages else "change"
+    for rate in plan.rates if "changes" in turns.parts else ():
         if rate > plan.rate_max:
             skip(f"{rate:,g} {noun}s/s: {plan.clients:,} clients are too few")
         else:

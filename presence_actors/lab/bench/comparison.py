@@ -1,7 +1,6 @@
 """Measures several systems, one after another, with the same work."""
 
 import math
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -18,7 +17,6 @@ from presence_actors.lab.bench.plan import FULL, DayPlan, Plan
 from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import Comparison, Day, Outcome
 from presence_actors.lab.bench.rooms import Deadlines, measure_system
-from presence_actors.lab.bench.rooms_load import build_generator
 from presence_actors.lab.bench.systems import BASELINE, DAY_SYSTEMS, SYSTEMS, System
 
 __all__ = ["compare"]
@@ -67,14 +65,11 @@ def compare(
     day_systems = [system for system in DAY_SYSTEMS if system.name in names]
     run_s = plan.run_s_max or math.inf
     day, outcomes = None, []
-    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
-        # Before the day, so that a missing compiler is reported at once.
-        generator = build_generator(Path(folder)) if rooms else None
-        if day_plan and day_systems:
-            schedule = make_schedule(day_plan, plan.seed)
-            day = measure_day(day_systems, schedule, step, began + (run_s / 2 if rooms else run_s))
-        if generator:
-            outcomes = _measure_rooms(systems, plan, generator, step, began + run_s)
+    if day_plan and day_systems:
+        schedule = make_schedule(day_plan, plan.seed)
+        day = measure_day(day_systems, schedule, step, began + (run_s / 2 if rooms else run_s))
+    if rooms:
+        outcomes = _measure_rooms(systems, plan, step, began + run_s)
     left_out = _day_left_out(day, systems) if day_plan else ["The day: not named by --workload"]
     left_out += _left_out(outcomes, plan, too_high) if rooms else ["Rooms: not named by --workload"]
     return Comparison(
@@ -92,11 +87,7 @@ def compare(
 
 
 def _measure_rooms(
-    systems: Sequence[System],
-    plan: Plan,
-    generator: list[str],
-    step: Callable[[str], None],
-    end: float,
+    systems: Sequence[System], plan: Plan, step: Callable[[str], None], end: float
 ) -> list[Outcome]:
     def report(number: int, system: System, section: str) -> None:
         step(f"{system.title} ({number} of {len(systems)}): {section}")
@@ -107,7 +98,7 @@ def _measure_rooms(
         share_s = (end - _AFTER_SEARCH_S - now) / remaining
         deadlines = Deadlines(search=now + share_s, run=end)
         progress = partial(report, len(outcomes) + 1, system)
-        outcomes.append(measure_system(system, plan, generator, progress, deadlines))
+        outcomes.append(measure_system(system, plan, progress, deadlines))
     return outcomes
 
 

@@ -4,6 +4,8 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.config import Knobs
+
 __all__ = [
     "FULL",
     "FULL_ALTERNATING",
@@ -31,6 +33,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     seed: int = 0
     clients: int = 5_000
     room_size: int = 20
+    #: Whether clients send their room messages, in place of changing their meta.
+    sends_messages: bool = False
+    heartbeat_s: float = Knobs().heartbeat_ms / 1_000
     #: Changes per second, in ascending order.
     rates: tuple[float, ...] = (200.0, 500.0, 2_000.0)
     #: The duration of a section at one rate.
@@ -79,7 +84,7 @@ QUICK_ALTERNATING: Final = msgspec.structs.replace(FULL_ALTERNATING, seconds=0.5
 class Turns(msgspec.Struct, frozen=True, kw_only=True):
     """The sections in which running systems take turns, and how often."""
 
-    #: These, or else "messages" alone, for which the clients behave differently.
+    #: The "changes" are messages if the plan says so.
     parts: tuple[str, ...] = ("idle", "changes", "heartbeats")
     runs: int = 3
     #: Heartbeats per second, of all clients together.

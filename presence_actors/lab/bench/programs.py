@@ -1,4 +1,4 @@
-"""Builds the C and Node.js programs of `raw/`, and runs programs that cannot outlive a run."""
+"""Installs the Node.js programs of `raw/`, and runs programs that cannot outlive a run."""
 
 import contextlib
 import json
@@ -20,7 +20,6 @@ from presence_actors.lab.bench.results import Skipped
 __all__ = [
     "SOURCES",
     "allow_clients",
-    "build_c",
     "build_node",
     "child_process",
     "node_versions",
@@ -44,32 +43,11 @@ def require_program(name: str) -> str:
     return path
 
 
-def build_c(name: str, build_dir: Path) -> list[str]:
-    """Compile the C files of the folder `NAME`. Return its command, or raise `Skipped`."""
-    compiler = shutil.which("gcc") or shutil.which("cc")
-    if compiler is None:
-        raise Skipped("no C compiler is installed")
-    program = str(build_dir / name)
-    files = sorted((SOURCES / name).glob("*.c"))
-    _run([compiler, "-O2", "-o", program, *map(str, files)], build_dir, _BUILD_S)
-    return [program]
-
-
-def build_node(
-    name: str,
-    build_dir: Path,
-    *,
-    sources: Path = SOURCES,
-    timeout_s: float = _BUILD_S,
-) -> list[str]:
+def build_node(name: str, build_dir: Path, *, timeout_s: float = _BUILD_S) -> list[str]:
     """Install `NAME.cjs` and its locked packages. Return its command, or raise `Skipped`."""
     node, npm = require_program("node"), require_program("npm")
-    for file in (
-        sources / "package.json",
-        sources / "package-lock.json",
-        sources / f"{name}.cjs",
-    ):
-        shutil.copyfile(file, build_dir / file.name)
+    for file in ("package.json", "package-lock.json", f"{name}.cjs"):
+        shutil.copyfile(SOURCES / file, build_dir / file)
     _run([npm, *_NPM_CI, "--loglevel=error"], build_dir, timeout_s)
     return [node, str(build_dir / f"{name}.cjs")]
 

@@ -91,7 +91,7 @@ def _parts_of(found: Comparison) -> list[Grid | _Bullets]:
     warnings = [line for one in days for line in _day_warnings(one)]
     warnings += [line for one in started for line in _warnings(one)]
     setups = [f"{one.title}, the day: {one.setup}" for one in days]
-    setups += [f"{one.title}: {one.setup} Heartbeat: {one.heartbeat}." for one in started]
+    setups += [f"{one.title}: {one.setup}" for one in started]
     lists = [
         _Bullets("Warnings", warnings),
         _Bullets("Systems", setups),

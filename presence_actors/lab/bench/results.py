@@ -208,7 +208,6 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     title: str
     setup: str
     lacks: str
-    heartbeat: str
     status: Status
     reason: str = ""
     versions: dict[str, str] = {}

@@ -53,7 +53,6 @@ _NO_DEADLINES: Final = Deadlines()
 def measure_system(
     system: System,
     plan: Plan,
-    generator: list[str],
     step: Callable[[str], None] = lambda _what: None,
     deadlines: Deadlines = _NO_DEADLINES,
 ) -> Outcome:
@@ -62,21 +61,14 @@ def measure_system(
     Args:
         system: The system.
         plan: The work.
-        generator: The command of the load generator.
         step: Called with the name of each section.
         deadlines: When to give up.
     """
-    heartbeat = system.heartbeat
     outcome = partial(
-        Outcome,
-        name=system.name,
-        title=system.title,
-        setup=system.setup,
-        lacks=system.lacks,
-        heartbeat=f"{heartbeat.description}, every {heartbeat.interval_s:g} s",
+        Outcome, name=system.name, title=system.title, setup=system.setup, lacks=system.lacks
     )
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
-        run = _Run(system, plan, generator, build_dir=Path(folder), step=step, deadlines=deadlines)
+        run = _Run(system, plan, build_dir=Path(folder), step=step, deadlines=deadlines)
         try:
             figures = run.measure()
         except Skipped as reason:
@@ -111,7 +103,6 @@ class _Run:
         self,
         system: System,
         plan: Plan,
-        generator: list[str],
         *,
         build_dir: Path,
         step: Callable[[str], None],
@@ -119,7 +110,6 @@ class _Run:
     ) -> None:
         self._system = system
         self._plan = plan
-        self._generator = generator
         self._build_dir = build_dir
         self._step = step
         self._deadlines = deadlines
@@ -142,9 +132,8 @@ class _Run:
             self._begin("warming up")
             crowd.warm_up()
             changes = [self._changes(crowd, rate) for rate in plan.rates]
-            heartbeat_us = None
-            if not self._system.heartbeat.from_server:
-                heartbeat_us = self._heartbeat_us(crowd, idle)
+            self._begin("heartbeats")
+            heartbeat_us = crowd.heartbeat_us(plan.short_heartbeat_s, idle)
             large_rooms = self._large_rooms(running, crowd, stack)
 
             # The search comes last, because its work differs between systems and overloads them.
@@ -157,8 +146,6 @@ class _Run:
             )
             if highest_rate.failure:
                 self._require_time()
-        if heartbeat_us is None:
-            heartbeat_us = self._server_heartbeat_us(idle)
         silent_client_us, connection_bytes = self._silent(idle) if plan.silent else (None, None)
         return Figures(
             idle_share=idle.share,
@@ -186,9 +173,7 @@ class _Run:
         self, running: Running, clients: int, room_size: int, *, first: int = 0
     ) -> contextlib.AbstractContextManager[Crowd]:
         plan = msgspec.structs.replace(self._plan, clients=clients, room_size=room_size)
-        return running_crowd(
-            self._generator, self._system, running, plan, first=first, deadline=self._deadlines.run
-        )
+        return running_crowd(running, plan, first=first, deadline=self._deadlines.run)
 
     def _idle(self, meter: Meter) -> tuple[Usage, Usage]:
         self._begin("no clients")
@@ -237,26 +222,11 @@ class _Run:
                 growth = meter.resident_bytes() - before
                 self._begin("silent clients")
                 time.sleep(self._plan.short_s / 2)
-                # A whole interval, because some systems send all heartbeats at once.
-                interval_s = self._system.heartbeat.interval_s
+                interval_s = self._plan.heartbeat_s
                 used, _ = second.beat(interval_s, interval_s)
                 first.verify()
                 second.verify()
         return (used.share - idle.share) * 1e6 / (2 * clients), growth / clients
-
-    def _heartbeat_us(self, crowd: Crowd, idle: Usage) -> float:
-        self._begin("heartbeats")
-        return crowd.heartbeat_us(self._plan.short_heartbeat_s, idle)
-
-    def _server_heartbeat_us(self, idle: Usage) -> float:
-        """Start the system again, because the interval is a setting of its servers."""
-        plan = self._plan
-        self._begin("starting with frequent heartbeats")
-        with (
-            self._system.start(self._build_dir, heartbeat_s=plan.short_heartbeat_s) as running,
-            self._crowd(running, plan.clients, plan.room_size) as crowd,
-        ):
-            return self._heartbeat_us(crowd, idle)
 
 
 # --- the search for the highest rate --------------------------------------------------------------

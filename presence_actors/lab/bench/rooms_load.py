@@ -8,127 +8,22 @@ delivered then.
 import contextlib
 import math
 import random
-import subprocess
 import time
 import zlib
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import batched
-from pathlib import Path
 from typing import Final
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from presence_actors.errors import UsageError
 from presence_actors.lab.bench.generator import Generator, WrongState, generator_process
-from presence_actors.lab.bench.meters import Meter, Processes, Usage, busy_cpu_s
+from presence_actors.lab.bench.meters import Meter, Usage, busy_cpu_s
 from presence_actors.lab.bench.plan import Plan
-from presence_actors.lab.bench.programs import build_c, child_process
-from presence_actors.lab.bench.results import Changes, InvalidRun, Skipped
-from presence_actors.lab.bench.systems import Running, System
-
-__all__ = ["Crowd", "build_generator", "running_crowd"]
-
-# --- the generator --------------------------------------------------------------------------------
-
-_NUMBER_BYTES: Final = 8
-
-
-def build_generator(folder: Path) -> list[str]:
-    """Compile the load generator. Return its command, or raise `UsageError`."""
-    try:
-        return build_c("change_load", folder)
-    except Skipped as reason:
-        raise UsageError(
-            f"the load generator cannot be built: {reason}",
-            remedy="install gcc and the headers of the C library",
-        ) from None
-
-
-class RoomsLoad(Generator):
-    """A generator that plays busy rooms, with the commands of `raw/load/rooms.cjs`."""
-
-    def connect(self, system: System, ports: list[int], plan: Plan, *, first: int) -> None:
-        """Connect the plan's clients round-robin to the ports, and let them join their rooms."""
-        how = (system.heartbeat.interval_s, system.dialect == "messages")
-        self.run("joinRooms", ports, first, plan.clients, plan.room_size, *how)
-
-    def change(self, rate: float, senders: list[int], plan: Plan) -> None:
-        """Send one change from each sender in turn."""
-        self.run("changeRooms", rate, senders, plan.patience_s)
-
-    def times(self) -> tuple[bytes, bytes]:
-        """Return the times of the last changes."""
-        return msgspec.json.decode(self.run("roomTimes"), type=tuple[bytes, bytes])
-
-    def beat(self, interval_s: float, seconds: float) -> int:
-        """Send only heartbeats, each client one per interval. Count the completed ones."""
-        return int(self.run("beatRooms", interval_s, seconds))
-
-    def checksums(self) -> list[int]:
-        """Return the checksum of the state that each client has."""
-        return msgspec.json.decode(self.run("roomChecksums"), type=list[int])
-
-
-class CLoad:
-    """A running load generator, whose commands `raw/change_load/main.c` describes.
-
-    Each method raises `InvalidRun` if a client was disconnected or refused.
-    """
-
-    def __init__(self, process: subprocess.Popen[bytes]) -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._commands, self._replies = process.stdin, process.stdout
-        self.cpu = Processes([process.pid], may_exit=True)
-
-    def connect(self, system: System, ports: list[int], plan: Plan, *, first: int) -> None:
-        """Connect the plan's clients round-robin to the ports, and let them join their rooms."""
-        heartbeat_s = 0 if system.heartbeat.from_server else system.heartbeat.interval_s
-        crowd = (first, plan.clients, plan.room_size)
-        self._ask("connect", system.dialect, heartbeat_s, *crowd, len(ports), *ports)
-
-    def change(self, rate: float, senders: list[int], plan: Plan) -> tuple[bytes, bytes]:
-        """Send one change from each sender in turn.
-
-        Returns:
-            Two arrays of nanoseconds since a change was due: until it was sent, and until each
-            member of its room read it. The latter is 0 if the change never arrived.
-        """
-        self._ask("change", rate, plan.patience_s, len(senders), *senders)
-        lags = self._replies.read(len(senders) * _NUMBER_BYTES)
-        size = len(senders) * plan.room_size * _NUMBER_BYTES
-        latencies = self._replies.read(size)
-        if len(latencies) < size:
-            self._read_reply()
-        return lags, latencies
-
-    def beat(self, interval_s: float, seconds: float) -> int:
-        """Send only heartbeats, each client one per interval. Count the completed ones.
-
-        With an interval of 0, the clients only answer the server's heartbeats.
-        """
-        return int(self._ask("beat", interval_s, seconds))
-
-    def checksums(self) -> list[int]:
-        """Return the checksum of the state that each client has."""
-        return [int(word) for word in self._ask("checksums").split()]
-
-    def _ask(self, *words: str | float) -> str:
-        # If the generator has exited, its last line gives the reason.
-        with contextlib.suppress(BrokenPipeError):
-            self._commands.write(" ".join(map(str, words)).encode() + b"\n")
-            self._commands.flush()
-        return self._read_reply()
-
-    def _read_reply(self) -> str:
-        line = self._replies.readline().decode(errors="replace").strip() or "error: it has exited"
-        if line.startswith("error: "):
-            raise InvalidRun(f"the load generator failed: {line.removeprefix('error: ')}")
-        return line
-
+from presence_actors.lab.bench.results import Changes, InvalidRun
+from presence_actors.lab.bench.systems import Running
 
 # --- senders and deliveries -----------------------------------------------------------------------
 
@@ -169,7 +64,8 @@ def account(senders: Sequence[int], rate: float, latencies: bytes) -> Deliveries
     Args:
         senders: The sender of each change.
         rate: Changes per second.
-        latencies: As `CLoad.change` returns them.
+        latencies: For each change and each member of its room, the nanoseconds from when it was
+            due until she read it, or 0 if it never arrived.
 
     Raises:
         InvalidRun: A member received neither a change nor a later one of the same client.
@@ -192,46 +88,8 @@ def account(senders: Sequence[int], rate: float, latencies: bytes) -> Deliveries
 
 # --- the expected state ---------------------------------------------------------------------------
 
-_FNV_OFFSET: Final = 0xCBF29CE484222325
-_FNV_PRIME: Final = 0x100000001B3
-_MODULUS: Final = 2**64
-
 
 class ExpectedState:
-    """The latest change of each client of one load generator, from the schedule alone.
-
-    `raw/change_load/state.c` computes the same checksums from the frames that the subscribers read.
-    """
-
-    def __init__(self, *, first: int, clients: int, room_size: int) -> None:
-        self._first = first
-        self._room_size = room_size
-        self._entry_hashes = [_entry_hash(first + client, 0) for client in range(clients)]
-        self._changes = 0
-
-    def apply(self, senders: Sequence[int]) -> None:
-        """Apply one change of each sender in turn. Changes are numbered from 1."""
-        latest = {sender: number for number, sender in enumerate(senders, self._changes + 1)}
-        for sender, number in latest.items():
-            self._entry_hashes[sender] = _entry_hash(self._first + sender, number)
-        self._changes += len(senders)
-
-    def checksums(self) -> list[int]:
-        """Return for each client the checksum of its room."""
-        hashes, size = self._entry_hashes, self._room_size
-        rooms = [sum(hashes[at : at + size]) % _MODULUS for at in range(0, len(hashes), size)]
-        return [rooms[client // size] for client in range(len(hashes))]
-
-
-def _entry_hash(user: int, sequence: int) -> int:
-    value = _FNV_OFFSET
-    for byte in f'"user-{user}""measured"{sequence}'.encode():
-        value = (value ^ byte) * _FNV_PRIME % _MODULUS
-    value = (value ^ value >> 32) * _FNV_PRIME % _MODULUS
-    return value ^ value >> 32
-
-
-class ExpectedRooms:
     """The latest change of each client of one load generator, from the schedule alone.
 
     `raw/load/member.cjs` computes the same checksums from the frames that the subscribers read.
@@ -275,22 +133,13 @@ class Crowd:
     has the state of the schedule.
     """
 
-    def __init__(
-        self,
-        load: CLoad | RoomsLoad,
-        system: System,
-        running: Running,
-        plan: Plan,
-        *,
-        first: int = 0,
-    ) -> None:
+    def __init__(self, load: Generator, running: Running, plan: Plan, *, first: int = 0) -> None:
         self._load = load
-        self._server_beats = system.heartbeat.from_server
         self._meter = Meter(running)
         self._plan = plan
-        expected = ExpectedState if isinstance(load, CLoad) else ExpectedRooms
-        self.expected = expected(first=first, clients=plan.clients, room_size=plan.room_size)
-        load.connect(system, running.ports, plan, first=first)
+        self.expected = ExpectedState(first=first, clients=plan.clients, room_size=plan.room_size)
+        crowd = (first, plan.clients, plan.room_size)
+        load.run("joinRooms", running.ports, *crowd, plan.heartbeat_s, plan.sends_messages)
         self.verify()
 
     def warm_up(self) -> None:
@@ -306,15 +155,13 @@ class Crowd:
         busy_s = busy_cpu_s()
         self._meter.start()
         self._load.cpu.start()
-        times = self._load.change(rate, senders, self._plan)
+        self._load.run("changeRooms", rate, senders, self._plan.patience_s)
         load = self._load.cpu.used()
         used, ray = self._meter.used()
         busy_s = busy_cpu_s() - busy_s
 
         self.verify()
-        lags, latencies = (
-            self._load.times() if isinstance(self._load, RoomsLoad) else times or (b"", b"")
-        )
+        lags, latencies = msgspec.json.decode(self._load.run("roomTimes"), type=tuple[bytes, bytes])
         deliveries = account(senders, rate, latencies)
         p50, p99 = map(float, np.percentile(deliveries.latencies_ms, [50, 99]))
         lags_ns = np.frombuffer(lags, dtype=np.int64)
@@ -334,14 +181,9 @@ class Crowd:
         )
 
     def beat(self, interval_s: float, seconds: float) -> tuple[Usage, int]:
-        """Exchange only heartbeats. Return the system's CPU use, and their number.
-
-        Args:
-            interval_s: Ignored if the server starts the heartbeats.
-            seconds: The duration.
-        """
+        """Exchange only heartbeats. Return the system's CPU use, and their number."""
         self._meter.start()
-        count = self._load.beat(0 if self._server_beats else interval_s, seconds)
+        count = int(self._load.run("beatRooms", interval_s, seconds))
         return self._meter.used()[0], count
 
     def heartbeat_us(self, interval_s: float, idle: Usage) -> float:
@@ -351,6 +193,9 @@ class Crowd:
         if count == 0:
             raise InvalidRun("no heartbeat was completed")
         return (used.cpu_s - idle.share * used.seconds) * 1e6 / count
+
+    def _checksums(self) -> list[int]:
+        return msgspec.json.decode(self._load.run("roomChecksums"), type=list[int])
 
     def verify(self) -> list[int]:
         """Return the subscribers' checksums once they match the schedule.
@@ -364,7 +209,7 @@ class Crowd:
         began = changed = time.monotonic()
         while True:
             time.sleep(_PAUSE_S)
-            before, found, now = found, self._load.checksums(), time.monotonic()
+            before, found, now = found, self._checksums(), time.monotonic()
             if found == expected:
                 return found
             if found != before:
@@ -377,24 +222,13 @@ class Crowd:
 
 @contextlib.contextmanager
 def running_crowd(
-    generator: list[str],
-    system: System,
-    running: Running,
-    plan: Plan,
-    *,
-    first: int = 0,
-    deadline: float = math.inf,
+    running: Running, plan: Plan, *, first: int = 0, deadline: float = math.inf
 ) -> Iterator[Crowd]:
     """Run a load generator with the plan's clients, and stop it on exit.
 
     Args:
-        generator: The result of `build_generator`, or empty for the one in Node.js.
         first: The number of the first client, which determines its user and its room.
         deadline: The time on the monotonic clock at which the load fails.
     """
-    if not generator:
-        with generator_process(deadline) as process:
-            yield Crowd(RoomsLoad(process), system, running, plan, first=first)
-        return
-    with child_process(generator, own_session=True, deadline=deadline) as process:
-        yield Crowd(CLoad(process), system, running, plan, first=first)
+    with generator_process(deadline) as process:
+        yield Crowd(Generator(process), running, plan, first=first)

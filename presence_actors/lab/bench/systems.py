@@ -6,7 +6,6 @@ import contextlib
 import io
 import re
 import secrets
-import shutil
 import socket
 import sys
 import sysconfig
@@ -25,7 +24,6 @@ from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import NO_DATA, Knobs
 from presence_actors.lab.bench.installations import COMMAND, THIS, Installation
 from presence_actors.lab.bench.programs import (
-    SOURCES,
     build_node,
     child_process,
     node_versions,
@@ -54,15 +52,6 @@ __all__ = [
 ]
 
 
-class Setup(msgspec.Struct, frozen=True, kw_only=True):
-    """The arguments of one start."""
-
-    #: A temporary folder for this system alone.
-    build_dir: Path
-    #: The interval of a heartbeat that the server starts. Other systems ignore it.
-    heartbeat_s: float
-
-
 class Running(msgspec.Struct, frozen=True, kw_only=True):
     """A system that accepts clients on loopback."""
 
@@ -78,16 +67,6 @@ class Running(msgspec.Struct, frozen=True, kw_only=True):
     versions: dict[str, str] = {}
 
 
-class Heartbeat(msgspec.Struct, frozen=True, kw_only=True):
-    """How a system detects dead connections."""
-
-    description: str
-    #: The system's default.
-    interval_s: float
-    #: Whether the server starts each heartbeat. Otherwise the client does.
-    from_server: bool
-
-
 class System(msgspec.Struct, frozen=True, kw_only=True):
     """A presence service that the benchmark can start."""
 
@@ -98,18 +77,9 @@ class System(msgspec.Struct, frozen=True, kw_only=True):
     #: A sentence about its processes and settings, and one about what it does not provide.
     setup: str
     lacks: str
-    #: The name of its wire protocol in `raw/change_load/dialects.c`.
-    dialect: str
-    heartbeat: Heartbeat
-    #: Starts it, and stops it on exit. Raises `Skipped` if it cannot start on this machine.
-    run: Callable[[Setup], AbstractContextManager[Running]]
-
-    def start(
-        self, build_dir: Path, *, heartbeat_s: float | None = None
-    ) -> AbstractContextManager[Running]:
-        """Run the system, by default with its usual heartbeat interval."""
-        interval_s = heartbeat_s or self.heartbeat.interval_s
-        return self.run(Setup(build_dir=build_dir, heartbeat_s=interval_s))
+    #: Starts it with a temporary folder of its own, and stops it on exit. Raises `Skipped` if it
+    #: cannot start on this machine.
+    start: Callable[[Path], AbstractContextManager[Running]]
 
 
 class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
@@ -119,7 +89,7 @@ class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     title: str
     setup: str
-    #: Like `System.run`. It takes a temporary folder, the tokens' key and the number of servers.
+    #: Like `System.start`. It takes the folder, the tokens' key and the number of servers.
     run: Callable[[Path, bytes, int], AbstractContextManager[Running]]
 
 
@@ -128,11 +98,6 @@ class DaySystem(msgspec.Struct, frozen=True, kw_only=True):
 
 #: Beyond the timeout of `presence up`, which names the cause.
 _UP_S: Final = 300.0
-_OUR_HEARTBEAT: Final = Heartbeat(
-    description="a JSON ping from the client, and its pong",
-    interval_s=Knobs().heartbeat_ms / 1_000,
-    from_server=False,
-)
 
 
 @contextlib.contextmanager
@@ -264,9 +229,7 @@ OURS: Final = System(
     title="Ours",
     setup="The defaults of presence up: 2 nodes, 16 shards, 2 replicas, storage and metrics.",
     lacks="No immediate delivery under load: it sends changes in batches.",
-    dialect="native",
-    heartbeat=_OUR_HEARTBEAT,
-    run=lambda _setup: _running_ours(),
+    start=lambda _folder: _running_ours(),
 )
 
 OURS_SMALLEST: Final = System(
@@ -274,9 +237,7 @@ OURS_SMALLEST: Final = System(
     title="Ours, smallest",
     setup="presence up --nodes 1 --data none: one process serves all clients.",
     lacks="No second replica, no second server for clients to move to, and no storage.",
-    dialect="native",
-    heartbeat=_OUR_HEARTBEAT,
-    run=lambda _setup: _running_ours(nodes=1, data=NO_DATA),
+    start=lambda _folder: _running_ours(nodes=1, data=NO_DATA),
 )
 
 OURS_DAY: Final = DaySystem(
@@ -302,10 +263,12 @@ def running_redis(build_dir: Path, *further: str) -> Iterator[tuple[int, int]]:
 
 
 @contextlib.contextmanager
-def _running_with_redis(
-    server: list[str], arguments: list[str], build_dir: Path, *packages: str, count: int = 2
+def _running_ws(
+    program: str, build_dir: Path, *arguments: str, count: int = 2
 ) -> Iterator[Running]:
     """Run one Redis, and Node.js servers that get its port and the arguments."""
+    require_program("redis-server")
+    server = build_node(program, build_dir)
     with contextlib.ExitStack() as stack:
         redis_port, redis_id = stack.enter_context(running_redis(build_dir))
         command = [*server, str(redis_port), *arguments]
@@ -314,17 +277,9 @@ def _running_with_redis(
             ports=[int(wait_for_line(one, "node")) for one in servers],
             process_ids=[*(one.pid for one in servers), redis_id],
             server_ids=[one.pid for one in servers],
-            versions=node_versions(build_dir, *packages, "ioredis")
+            versions=node_versions(build_dir, "ws", "ioredis")
             | {"Redis": program_version("redis-server", build_dir)},
         )
-
-
-def _running_ws(
-    program: str, build_dir: Path, *arguments: str, count: int = 2
-) -> AbstractContextManager[Running]:
-    require_program("redis-server")
-    server = build_node(program, build_dir)
-    return _running_with_redis(server, [*arguments], build_dir, "ws", count=count)
 
 
 def _running_ws_day(folder: Path, token_key: bytes, count: int) -> AbstractContextManager[Running]:
@@ -342,9 +297,7 @@ NODE_REDIS: Final = System(
         "No replica, grace period, resumed session, user status, permissions or storage. "
         "The entries of a crashed server stay in Redis."
     ),
-    dialect="native",
-    heartbeat=_OUR_HEARTBEAT,
-    run=lambda setup: _running_ws("node_redis", setup.build_dir, str(Knobs().client_lease_ms)),
+    start=lambda folder: _running_ws("node_redis", folder, str(Knobs().client_lease_ms)),
 )
 
 NODE_REDIS_DAY: Final = DaySystem(
@@ -359,129 +312,9 @@ NODE_REDIS_DAY: Final = DaySystem(
 )
 
 
-# --- Socket.IO: raw/socket_io/ --------------------------------------------------------------------
-
-
-#: Has its own lock file, so that the `ws` baseline installs none of these packages.
-_SOCKET_IO_PROJECT: Final = SOURCES / "socket_io"
-_REDIS_MAJOR_MIN: Final = 7
-
-
-def _running_socket_io(setup: Setup) -> AbstractContextManager[Running]:
-    folder = setup.build_dir
-    redis_version = program_version("redis-server", folder)
-    major = redis_version.partition(".")[0]
-    if major.isdigit() and int(major) < _REDIS_MAJOR_MIN:
-        raise Skipped(
-            f"Redis {redis_version} has no sharded Pub/Sub; install {_REDIS_MAJOR_MIN} or newer"
-        )
-    server = build_node("socket_io", folder, sources=_SOCKET_IO_PROJECT)
-    interval = str(round(setup.heartbeat_s * 1_000))
-    return _running_with_redis(server, [interval], folder, "socket.io", "@socket.io/redis-adapter")
-
-
-SOCKET_IO: Final = System(
-    name="socketio",
-    title="Socket.IO",
-    setup="Two Socket.IO servers with WebSockets only, and Redis for the sharded adapter.",
-    lacks=(
-        "No replica, grace period, resumed session, user status, permissions or storage. "
-        "Subscribers get no leaves for the members of a crashed server."
-    ),
-    dialect="socket.io",
-    heartbeat=Heartbeat(
-        description="an Engine.IO ping from the server, and its pong",
-        interval_s=25.0,
-        from_server=True,
-    ),
-    run=_running_socket_io,
-)
-
-
-# --- Phoenix.Presence: raw/phoenix_presence.exs ---------------------------------------------------
-
-
-_REMEDY: Final = "set ERL_LIBS to _build/prod/lib of a compiled Phoenix project that uses Bandit"
-_VM_FLAGS: Final = (
-    # Without work, a scheduler spins for a while by default, which would count as CPU per change.
-    "+sbwt none +sbwtdcpu none +sbwtdio none "
-    # The script sets the cookie and finds its peer, so a node leaves no file or daemon behind.
-    "-nocookie -epmd_module Elixir.Bench.Ports -env ERL_CRASH_DUMP_SECONDS 0"
-)
-_TUNED_PERIOD_MS: Final = 100
-
-
-class _ElixirNode(msgspec.Struct, frozen=True):
-    """The report that a node prints when it is ready."""
-
-    port: int
-    peer_port: int
-    versions: dict[str, str]
-
-
-@contextlib.contextmanager
-def _running_phoenix(setup: Setup, *, options: tuple[str, ...] = ()) -> Iterator[Running]:
-    elixir = shutil.which("elixir")
-    if elixir is None:
-        raise Skipped(f"elixir is not installed; install it, and {_REMEDY}")
-    # In a file of the private folder, because any local user can read a command line.
-    cookie = setup.build_dir / "cookie"
-    cookie.write_text(secrets.token_hex())
-    script = SOURCES / "phoenix_presence.exs"
-    command = [elixir, "--erl", _VM_FLAGS, str(script), "--cookie-file", str(cookie), *options]
-    with (
-        _running_elixir(command) as (first, first_id),
-        _running_elixir([*command, "--peer-port", str(first.peer_port)]) as (second, second_id),
-    ):
-        yield Running(
-            ports=[first.port, second.port],
-            process_ids=[first_id, second_id],
-            versions=first.versions,
-        )
-
-
-@contextlib.contextmanager
-def _running_elixir(command: list[str]) -> Iterator[tuple[_ElixirNode, int]]:
-    with child_process(command) as process:
-        line = wait_for_line(process, "elixir", containing=b"node: ")
-        state, _, detail = line.decode().removeprefix("node: ").strip().partition(" ")
-        if state == "missing":
-            raise Skipped(f"Elixir does not find the package {detail}; {_REMEDY}")
-        yield msgspec.json.decode(detail, type=_ElixirNode), process.pid
-
-
-PHOENIX: Final = System(
-    name="phoenix",
-    title="Phoenix",
-    setup=(
-        "Two clustered nodes with Phoenix.Presence on Bandit. By default a node sends its changes "
-        "to the other every 1.5 s, so the p99 is near 1.5 s even at a low rate."
-    ),
-    lacks="No grace period, resumed session, user status, permissions or storage.",
-    dialect="phoenix",
-    heartbeat=Heartbeat(
-        description="a heartbeat message from the client, and its reply",
-        interval_s=30.0,
-        from_server=False,
-    ),
-    run=_running_phoenix,
-)
-
-PHOENIX_TUNED: Final = msgspec.structs.replace(
-    PHOENIX,
-    name="phoenix-tuned",
-    title="Phoenix, tuned",
-    setup=(
-        "Two clustered nodes with Phoenix.Presence on Bandit, and a broadcast_period of "
-        f"{_TUNED_PERIOD_MS} ms instead of 1.5 s."
-    ),
-    run=partial(_running_phoenix, options=("--broadcast-period", str(_TUNED_PERIOD_MS))),
-)
-
-
 # --- all systems, in the order of the report's columns --------------------------------------------
 
-SYSTEMS: Final = (OURS, OURS_SMALLEST, NODE_REDIS, SOCKET_IO, PHOENIX, PHOENIX_TUNED)
+SYSTEMS: Final = (OURS, OURS_SMALLEST, NODE_REDIS)
 DAY_SYSTEMS: Final = (OURS_DAY, NODE_REDIS_DAY)
 #: The system to which ratios refer.
 BASELINE: Final = NODE_REDIS

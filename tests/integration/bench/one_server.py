@@ -1,4 +1,4 @@
-"""A presence server for the native dialect that mishandles its first delivery of a change.
+"""A presence server for the native protocol that mishandles its first delivery of a change.
 
 Usage: python one_server.py FAULT, with the fault none, drop, corrupt or ghost.
 """
@@ -24,8 +24,7 @@ def frames_of_change(entry):
             return [diff | {"updates": [entry | {"meta": entry["meta"] | {"mood": "measure"}}]}]
         case "ghost":
             return [diff | {"joins": [entry | {"ref": "ghost"}]}]
-    # A leave must remove its entry, and a string must not end the search for the next field.
-    ghost = {"note": ['"}],\\', {}], **entry, "ref": "gone"}
+    ghost = entry | {"ref": "gone"}  # A leave must remove its entry.
     return [diff | {"joins": [ghost]}, {"type": "diff", "leaves": [{"ref": "gone"}]}]
 
 
@@ -48,6 +47,10 @@ async def serve(request):
                 for other in subscribers[room]:
                     for frame in frames_of_change(entry):
                         await other.send_json(frame)
+            case {"type": "say", "topic": room, "payload": payload}:
+                said = {"type": "message", "ref": user, "user": user, "payload": payload}
+                for other in subscribers[room]:
+                    await other.send_json(said)
             case {"type": "ping"}:
                 await client.send_json({"type": "pong"})
     return client

@@ -9,7 +9,7 @@ import pytest
 
 from presence_actors.lab.bench.meters import Processes
 from presence_actors.lab.bench.plan import Plan
-from presence_actors.lab.bench.programs import build_c, build_node
+from presence_actors.lab.bench.programs import build_node
 from presence_actors.lab.bench.results import InvalidRun, Skipped
 from presence_actors.lab.bench.rooms_load import running_crowd
 from presence_actors.lab.bench.systems import NODE_REDIS
@@ -69,12 +69,9 @@ def test_the_generator_counts_each_delivery_and_reports_a_lost_server(tmp_path):
     with contextlib.ExitStack() as stack:
         try:
             baseline = stack.enter_context(NODE_REDIS.start(tmp_path))
-            generator = build_c("change_load", tmp_path)
         except Skipped as reason:
             pytest.skip(str(reason))
-        crowd = stack.enter_context(
-            running_crowd(generator, NODE_REDIS, baseline, Plan(clients=40))
-        )
+        crowd = stack.enter_context(running_crowd(baseline, Plan(clients=40)))
         for _ in range(2):
             found = crowd.change(500, 0.2)
             assert (found.deliveries, found.merged) == (2_000, 0)

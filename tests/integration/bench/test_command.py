@@ -31,7 +31,7 @@ main()
 @pytest.fixture
 def start(tmp_path):
     """Return a function that starts the command. Check that it leaves no process."""
-    for program in ("cc", "node", "npm", "redis-server"):
+    for program in ("node", "npm", "redis-server"):
         if shutil.which(program) is None:
             (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"needs {program}")
     environment = os.environ | {"PYTHONPATH": str(ROOT), "BENCH_TEST": str(tmp_path)}
@@ -81,7 +81,8 @@ def test_ctrl_c_stops_the_servers_and_the_load_generator(start):
 
     def is_loading():
         with contextlib.suppress(psutil.Error):
-            return "change_load" in [one.name() for one in psutil.Process(process.pid).children()]
+            children = psutil.Process(process.pid).children()
+            return any(word.endswith("load/main.cjs") for one in children for word in one.cmdline())
 
     while not is_loading():
         assert process.poll() is None, process.communicate()

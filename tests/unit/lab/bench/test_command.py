@@ -15,7 +15,12 @@ from tests.command_line import run_here
         ("--clients 20000000000", "open files, but the limit is"),
         ("--users 30", "--users 30 does not fill whole rooms"),
         ("--workload day --users 20000000000", "use fewer --users"),
-        ("--workload day --only phoenix", "no such system in --workload day"),
+        ("--workload day --only ours-smallest", "no such system in --workload day"),
+        ("--only phoenix", "see CHANGELOG.md#compare-with-socketio-and-phoenix-under-faults"),
+        ("--workload capacity --watch 0", "--watch does not apply to --workload capacity"),
+        ("--nodes 1 --watch 5", "--watch does not apply to a day without a kill"),
+        ("--workload messages --heartbeats 5", "--heartbeats does not apply to --workload mess"),
+        ("--alternate --workload rooms", "--workload rooms does not apply to --alternate"),
         ("--workload day --rate 5", "--rate does not apply to --workload day"),
         ("--workload rooms --no-caps", "--no-caps does not apply to --workload rooms"),
         ("--alternate --users 20", "--users does not apply to --alternate"),
@@ -23,8 +28,8 @@ from tests.command_line import run_here
         ("--users 20 --friends 200", "too few accounts"),
         ("--alternate --nodes 4", "--nodes does not apply to --alternate"),
         ("--profiles", "add --only ours"),
-        ("--runs 2", "--runs needs --alternate"),
-        ("--routing homes", "--routing needs --workload growth"),
+        ("--runs 2", "it is for --alternate, --workload messages"),
+        ("--routing homes", "it is for --workload growth"),
         ("--nodes 2 --nodes 4", "a second --nodes needs --workload growth"),
         ("--workload growth --together", "--together does not apply to --workload growth"),
         ("--workload growth --users 30", "--users 30 does not fill whole rooms"),
@@ -41,11 +46,11 @@ def test_bad_input_gets_one_line(tmp_path, words, message):
     assert done.stderr.count("\n") == 1
 
 
-def test_without_a_compiler_the_remedy_is_named_and_an_earlier_result_stays(tmp_path):
+def test_without_node_the_remedy_is_named_and_an_earlier_result_stays(tmp_path):
     earlier = tmp_path / "out.json"
     earlier.write_text("earlier")
     done = run_here("bench", "--json", str(earlier), PATH=str(tmp_path))
     assert done.returncode == 2
-    assert "no C compiler is installed" in done.stderr
-    assert "install gcc" in done.stderr
+    assert "the load generator needs Node.js" in done.stderr
+    assert "install Node.js 26" in done.stderr
     assert earlier.read_text() == "earlier"

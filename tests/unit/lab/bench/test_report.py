@@ -24,7 +24,7 @@ from tests.unit.lab.bench.samples import changes
 
 def outcome(name, **fields):
     usual = {"status": "measured", "checksum": "aa", "expected_checksum": "aa"}
-    return Outcome(name=name, title=name, setup="", lacks="", heartbeat="", **usual | fields)
+    return Outcome(name=name, title=name, setup="", lacks="", **usual | fields)
 
 
 def measured(name, *, limit="system", ray_bytes=0, scale=1, **section):
