@@ -157,9 +157,11 @@ def test_a_client_that_may_have_moved_to_the_lost_machine_waits_by_its_kind() ->
     power_off(world)
     world.run(KNOBS.lost_grace_ms)
     assert gone(alice) == set()
-    world.run(KNOBS.lease_ms)
+    world.run(4_000)
     assert gone(alice) == {PUNCTUAL}
-    world.run(5_000)
+    world.run(KNOBS.lease_ms - 4_000)
+    assert gone(alice) == {PUNCTUAL}
+    world.run(4_000)
     assert gone(alice) == {PUNCTUAL, SLOW}
 
 

@@ -17,9 +17,9 @@ unless her `Trace` shows that she was not there.
 
 A gateway that is cut off may serve until just before it is found dead, and only then lose its
 power. So its clients' time counts from that finding. A *punctual* client, which keeps the times of
-docs/protocol.md, needs less than `lost_grace_ms` to notice and return. The rest of its wait runs
-from its last contact, and so overlaps with the gateway's lease. All others are *slow*: stock
-clients, HTTP sessions, devices that have been dormant, and any client of which that is not known.
+docs/protocol.md, needs less than `lost_grace_ms` to notice and return. Its entries still last for
+all of that from the gateway's last beat, a wait that overlaps with the lease. All others are
+*slow*: stock clients, HTTP sessions, devices that have been dormant, and clients of unknown kind.
 
 `kept_out_until` is set by `GatewayReturns.keep_out`, the one call for all that keeps clients out.
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
@@ -94,7 +94,7 @@ class Returns:
     >>> returns.due(0, 15_000, now)
     15000
     >>> [returns.due(0, 15_000, now, 5_000, is_punctual=one) for one in (False, True)]
-    [80000, 75000]
+    [80000, 60000]
     >>> returns.keep_out(now)
     >>> returns.due(0, 15_000, now)
     85000
@@ -130,16 +130,12 @@ class Returns:
         is_punctual: bool = False,
     ) -> int:
         """Return when a client will have had her chance, unless something else happens."""
-        began = self._overlapped(lost_at, found_dead_at) if is_punctual else found_dead_at
-        usual, moved = lost_at + needs_ms, self.soonest_end(began)
+        began = found_dead_at - self._overlap_ms if is_punctual else found_dead_at
+        usual, moved = lost_at + needs_ms, began + self._knobs.lost_grace_ms
         may_have_moved = trace is Trace.LOST and found_dead_at >= lost_at
         latest = usual + self._knobs.unreachable_ms_max
         due = min(max(usual, moved if may_have_moved else usual, self.kept_out_until(now)), latest)
         return max(due, moved) if trace is Trace.NONE else due
-
-    def _overlapped(self, heard_at: int, found_dead_at: int) -> int:
-        """Return from when `lost_grace_ms` counts for a punctual client of a dead gateway."""
-        return max(min(heard_at, found_dead_at), found_dead_at - self._overlap_ms)
 
     def soonest_end(self, heard_at: int) -> int:
         """Return before when no client of a gateway is given up that was last heard then."""
@@ -309,7 +305,7 @@ class WorkerReturns(Returns):
 
         Never so unless it is known to flag them, which a gateway of release 0.5.0 does not.
         """
-        lost_at, needs_ms = self._overlapped(heard_at, dead_at), self._knobs.lost_grace_ms
+        lost_at, needs_ms = max(heard_at, dead_at - self._overlap_ms), self._knobs.lost_grace_ms
         return gateway in self.flagging and self.has_had_chance(
             lost_at, needs_ms, news, now, is_punctual=True
         )
