@@ -6,20 +6,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from presence_actors.lab.experiments.definition import Experiment, Strategy
+from presence_actors.lab.experiments.report.study import Kind, Study
 from presence_actors.lab.experiments.results import Outcome, Provenance, Report, estimate
 from presence_actors.lab.experiments.runner import report_of, run_trial, trials_of
-
-__all__ = [
-    "GOLDEN",
-    "GOLDEN_V2",
-    "GOLDEN_V3",
-    "GOLDEN_V4",
-    "GOLDEN_V5",
-    "GOLDEN_V6",
-    "PLOTS",
-    "quick_report",
-    "with_measures",
-]
 
 #: Two runs of `halves` with clock skew, in which ours is valid and the four others are invalid.
 GOLDEN: Final = Path(__file__).parent / "golden" / "report-v1"
@@ -33,17 +22,8 @@ GOLDEN_V4: Final = GOLDEN.with_name("report-v4")
 GOLDEN_V5: Final = GOLDEN.with_name("report-v5")
 #: The example `chen.py` with an argument, a drawn delay beside a loss, and a site that restarts.
 GOLDEN_V6: Final = GOLDEN.with_name("report-v6")
-PLOTS: Final = (
-    "beliefs",
-    "agreement",
-    "false-offlines",
-    "ghosts",
-    "wrong-or-in-doubt",
-    "events",
-    "repair",
-    "latency",
-    "schedule",
-)
+#: Ours with waits too short for its devices, through a lost machine, with each kind of leave.
+GOLDEN_V7: Final = GOLDEN.with_name("report-v7")
 
 
 def quick_report(topology: str, **parameters: Any) -> Report:
@@ -71,3 +51,8 @@ def with_measures(outcome: Outcome, label: str, **values: list[float | None]) ->
     ]
     estimates = outcome.estimates | {key: estimate(some) for key, some in values.items()}
     return replace(outcome, label=label, strategy=None, runs=runs, estimates=estimates)
+
+
+def comparison(**reports: Report) -> Study:
+    """Return the study that compares some reports."""
+    return Study(Kind.COMPARISON, ("report",), {(name,): reports[name] for name in reports})

@@ -138,7 +138,8 @@ def main(folder: Path) -> None:
     if not (runs := runs_in(folder)):
         sys.exit(f"{folder} has no reports of `make rivals`")
     with (folder / "rivals.csv").open("w", newline="") as file:
-        writer = csv.DictWriter(file, [*runs[0]], lineterminator="\n")
+        # A report of an earlier version has fewer measures.
+        writer = csv.DictWriter(file, [*max(runs, key=len)], lineterminator="\n")
         writer.writeheader()
         writer.writerows(runs)
     runs = read_runs(folder / "rivals.csv")

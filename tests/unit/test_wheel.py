@@ -40,6 +40,12 @@ def test_type_checkers_read_the_installed_packages(installed: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_wheel_has_the_template_of_reports(installed: Path) -> None:
+    folder = installed / "presence_actors/lab/experiments/report"
+    assert all((folder / name).exists() for name in ("page.html", "style.css"))
+
+
+@pytest.mark.slow
 def test_a_wheel_knows_the_commit_that_it_was_built_from(installed: Path) -> None:
     assert commit_of(installed) == commit_of(ROOT)
 

@@ -2,7 +2,7 @@
 
 import re
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -47,13 +47,14 @@ class Entry(NamedTuple):
     where: str
 
 
-def read_entries(path: Path, kind: str, remedy: str) -> list[Entry]:
+def read_entries(path: Path, kind: str, remedy: str, tables: Container[str] = ()) -> list[Entry]:
     """Return the values in a file.
 
     Args:
         path: The file.
         kind: Names it in errors, such as "configuration file".
         remedy: The advice if it cannot be opened.
+        tables: The top tables under which an empty table is a value too, as `{}`.
 
     Raises:
         UsageError: The file cannot be read, is empty, or is not TOML.
@@ -66,6 +67,8 @@ def read_entries(path: Path, kind: str, remedy: str) -> list[Entry]:
         raise UsageError(f"{path}: {_TOO_DEEP}")
     entries = []
     for key_path, value in _leaves(document, ()):
+        if value == {} and plain_name(key_path[0]) not in tables:
+            continue
         line = next((lines[part] for part in _shortened(key_path) if part in lines), None)
         where = str(path) if line is None else f"{path}, line {line}"
         entries.append(Entry(key_path, value, line, where))
@@ -156,7 +159,7 @@ def _is_deeper(value: object, levels: int) -> bool:
 
 def _leaves(table: Mapping[str, Any], parent: KeyPath) -> Iterator[tuple[KeyPath, object]]:
     for name, value in table.items():
-        if isinstance(value, dict):
+        if value and isinstance(value, dict):
             yield from _leaves(value, (*parent, name))
         else:
             yield (*parent, name), value

@@ -16,6 +16,7 @@ from typing import Final
 
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.losses import VANISHES_MS
+from presence_actors.lab.experiments.results import Leave
 from presence_actors.lab.experiments.schedule import DeviceKey, Schedule, SiteFault, Status, Verb
 from presence_actors.lab.experiments.truth import Period, Span, Truth, View, overlap_ms, without
 
@@ -64,6 +65,12 @@ def measure_app(
         "longest_leave_s": max(reported_s, default=None),
         "unreported_share": 100 * (1 - len(reported_s) / len(waits)) if waits else None,
     }
+    losses = [fault for fault in schedule.faults if fault.kind.is_loss_of_site]
+    kinds = [_kind_of(leave, losses) for leave, _ in waits]
+    for kind in Leave:
+        kind_ms = [wait for wait, other in zip(unaware_ms, kinds, strict=True) if other is kind]
+        measures[kind.count_key] = len(kind_ms) // len(schedule.watched_sites)
+        measures[kind.wait_key] = fmean(kind_ms) / 1_000 if kind_ms else None
     return measures, [wait_ms for _, wait_ms in waits]
 
 
@@ -128,6 +135,12 @@ def _gone_ms(absence: Period, losses: Sequence[SiteFault]) -> int:
         return absence.start_ms
     has_vanished = any((one.site, one.start_ms) == (action.site, lost_ms) for one in losses)
     return lost_ms if has_vanished else absence.start_ms
+
+
+def _kind_of(leave: Period, losses: Sequence[SiteFault]) -> Leave:
+    if leave.action and leave.action.verb is Verb.SIGN_OFF:
+        return Leave.SIGNED_OFF
+    return Leave.BROKEN if _gone_ms(leave, losses) == leave.start_ms else Leave.VANISHED
 
 
 def quantile[Number: (int, float)](ordered: Sequence[Number], share: float) -> Number | None:

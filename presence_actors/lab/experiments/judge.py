@@ -405,7 +405,8 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunRe
         | _errors(mistakes, findings)
         | _shown(during, truths, views, mistakes)
     )
-    unbroken = Verdict.VALID if history.fault_hits else Verdict.UNKNOWN
+    harmless = Verdict.VALID if history.fault_hits else Verdict.UNKNOWN
+    unbroken = Verdict.ACTED_WRONGLY if measures["wrong_actions"] else harmless
     acted = {one.user for one in schedule.actions if during.start_ms <= one.at_ms < during.end_ms}
     return RunResult(
         seed=schedule.seed,

@@ -6,15 +6,16 @@ and of `OFFLINE_COUNTS` only `false_offlines`. Version 2 has no strategies from 
 and no trace. Version 3 has no real systems and no `APP_MEASURES`, and its `longest_ghost_s` counts
 from the leave. Version 4 has no `SERVICE_MEASURES`, no `waits_ms` and only five `APP_MEASURES`,
 which leave out a user's leave at a site that had acted wrongly on her. Version 5 has no
-`DETECTOR_MEASURES`, no two faults on one link, and a verdict for every strategy. A report of any
-version may lack `right_share`, which `read_report` then derives.
+`DETECTOR_MEASURES`, no two faults on one link, and a verdict for every strategy. Version 6 has no
+`LEAVE_MEASURES`, and calls a run valid in which an app acted wrongly. A report of any version may
+lack `right_share`, which `read_report` then derives.
 """
 
 import statistics
 from collections.abc import Iterable
 from enum import StrEnum
 from math import comb
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -27,49 +28,43 @@ from presence_actors.lab.experiments.schedule import (
     watched_sites,
 )
 
-__all__ = [
-    "APP_MEASURES",
-    "DETECTOR_MEASURES",
-    "MEASURES",
-    "OFFLINE_COUNTS",
-    "PHASES",
-    "REPORT_VERSION",
-    "SERVICE_MEASURES",
-    "Estimate",
-    "Failure",
-    "Finding",
-    "Latency",
-    "Measure",
-    "Outcome",
-    "Provenance",
-    "Recording",
-    "Report",
-    "Rule",
-    "RunResult",
-    "Series",
-    "Sweep",
-    "TraceFacts",
-    "Verdict",
-    "estimate",
-    "has_promise",
-    "ranked",
-    "right_share",
-    "says_too_little",
-]
-
-
-REPORT_VERSION: Final = 6
+REPORT_VERSION: Final = 7
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
 
 
 class Verdict(StrEnum):
-    """The judgement of a run. It is `unknown` if no rule was broken and no fault took effect."""
+    """The judgement of a run. Several runs get the first of these that one of them has."""
 
-    VALID = "valid"
+    #: A `Rule` was broken.
     INVALID = "invalid"
+    #: No rule was broken, but an app acted on a present user. The rules excuse a device that stays
+    #: away for longer than the service waits, so by them alone, shorter waits would cost nothing.
+    ACTED_WRONGLY = "acted wrongly"
+    VALID = "valid"
+    #: Nothing went wrong, but no fault took effect either.
     UNKNOWN = "unknown"
+
+
+class Leave(StrEnum):
+    """The way in which a user's last device left. The wait for each has another cause."""
+
+    SIGNED_OFF = "signed_off"
+    #: Its connection broke without a goodbye, while its server ran.
+    BROKEN = "broken"
+    #: It was on a machine that was lost, and never came back.
+    VANISHED = "vanished"
+
+    @property
+    def count_key(self) -> str:
+        """The measure that counts these leaves."""
+        return f"{self}_leaves"
+
+    @property
+    def wait_key(self) -> str:
+        """The measure of the mean wait for them."""
+        return f"{self}_wait_s"
 
 
 class Rule(StrEnum):
@@ -126,6 +121,22 @@ APP_MEASURES: Final = {
         "%",
         "Of the leaves during the fault, the share without a certain offline before the user "
         "returned or the run ended",
+    ),
+}
+LEAVE_MEASURES: Final = {
+    Leave.SIGNED_OFF.count_key: Measure("Sign-offs", "", "The leaves with a goodbye"),
+    Leave.SIGNED_OFF.wait_key: Measure("Wait after a sign-off", "s", "The mean wait for those"),
+    Leave.BROKEN.count_key: Measure(
+        "Broken connections", "", "The leaves without a goodbye, from a server that kept running"
+    ),
+    Leave.BROKEN.wait_key: Measure(
+        "Wait after a broken connection", "s", "The mean wait for those, with the grace period"
+    ),
+    Leave.VANISHED.count_key: Measure(
+        "Vanished users", "", "The leaves of users who were on a lost machine, and never came back"
+    ),
+    Leave.VANISHED.wait_key: Measure(
+        "Wait after vanishing", "s", "The mean wait for those who vanished with their machine"
     ),
 }
 DETECTOR_MEASURES: Final = {
@@ -208,6 +219,7 @@ MEASURES: Final = (
         ),
         "steady_bytes_per_s": Measure("Steady traffic", "B", "Bytes per second before the fault"),
     }
+    | LEAVE_MEASURES
 )
 
 #: The measures that count how often a present user was shown offline, as (unmarked, marked).
@@ -313,7 +325,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     description: str
     #: Models run in virtual time, wherever ours runs.
     on: Target
-    #: Invalid if any run is; otherwise unknown if all are. None unless `has_promise`.
+    #: None unless `has_promise`.
     verdict: Verdict | None
     #: By the keys of `MEASURES`. None if no run had a value.
     estimates: dict[str, Estimate | None]
@@ -419,17 +431,6 @@ class Recording(msgspec.Struct, frozen=True, kw_only=True):
     experiment: Experiment
     schedule: Schedule
     history: History
-
-
-class Sweep(NamedTuple):
-    """The reports of experiments that differ in one value."""
-
-    #: The parameter, such as "duration", or the line of a fault with "…" in place of the value.
-    name: str
-    #: {the value as the user wrote it: its report}, in the user's order.
-    reports: dict[str, Report]
-    #: The line that repeats all of them.
-    command: str
 
 
 _RIGHT_SHARE_MIN: Final = 10

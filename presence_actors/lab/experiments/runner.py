@@ -227,11 +227,8 @@ def _as_reported(runs: list[RunResult], strategy: Strategy | None) -> list[RunRe
 
 
 def _verdict(runs: list[RunResult]) -> Verdict | None:
-    verdicts, order = (
-        {run.verdict for run in runs},
-        (Verdict.INVALID, Verdict.VALID, Verdict.UNKNOWN),
-    )
-    return next((one for one in order if one in verdicts), None)
+    verdicts = {run.verdict for run in runs}
+    return next((verdict for verdict in Verdict if verdict in verdicts), None)
 
 
 def _estimates(runs: list[RunResult]) -> dict[str, Estimate | None]:

@@ -2,12 +2,15 @@
 
 import csv
 import io
+import math
 import re
 import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
+
+from charset_normalizer import from_bytes
 
 from presence_actors.errors import UsageError
 from presence_actors.runtime.operator_files import decode_text
@@ -44,6 +47,9 @@ _LINES_MAX: Final = 250_000
 _TITLE_ROWS_MAX: Final = 50
 #: Empty rows, and the rules and row counts that the shells of databases print.
 _DECORATION: Final = re.compile(r"[-+=:`\s\x1a]*|\(?\d+ rows?\b[^\t]*")
+#: Only those with one byte for each character. Under any of them ids that differ still do, whereas
+#: a wrong guess of another kind would take a separator for the second half of a character.
+_CODE_PAGES: Final = [*(f"cp{number}" for number in range(1250, 1259)), "cp874", "latin_1"]
 _NOT_TEXT: Final = {
     b"PK\3\4": "a workbook or an archive",
     b"\xd0\xcf\x11\xe0": "a workbook",
@@ -119,8 +125,9 @@ def _decode(name: str, content: bytes) -> str:
     try:
         text = decode_text(content)
     except UnicodeDecodeError:
-        # Excel saves in the system's code page. Ids only have to differ, so any such page will do.
-        text = decode_text(content.decode("latin-1").encode())
+        # Excel saves in the system's code page. No threshold, since ids are in no language.
+        guess = from_bytes(content, cp_isolation=_CODE_PAGES, threshold=math.inf).best()
+        text = decode_text(guess.output()) if guess else "\0"
     kind = next((kind for mark, kind in _NOT_TEXT.items() if content.startswith(mark)), None)
     if kind or "\0" in text:
         raise UsageError(f"{name} is {kind or 'not text'}", remedy="save the sessions as CSV")

@@ -12,11 +12,12 @@ from rich.console import Console
 
 from presence_actors.lab.experiments.command import printing, running
 from presence_actors.lab.experiments.report.files import read_report
+from presence_actors.lab.experiments.report.study import Study
 from presence_actors.lab.experiments.report.wording import CAVEAT
 from presence_actors.lab.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT
-from tests.reports import GOLDEN, GOLDEN_V2
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V7, comparison
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -47,7 +48,7 @@ def printed(capsys, monkeypatch):
 
 
 def test_a_verdict_is_printed_with_the_offline_counts_and_the_caveat(printed):
-    printing.print_report(read_report(GOLDEN_V2))
+    printing.print_report(Study.of(read_report(GOLDEN_V2)))
     output = printed()
     assert row(output, "ours") == ["ours", "valid", "0", "1.5", "0", "3.5"]
     assert row(output, "gossip-marked")[1:4] == ["–", "0", "2"]
@@ -64,7 +65,7 @@ def test_the_matrix_has_both_counts_under_each_verdict(printed):
 
 
 def test_a_comparison_prints_no_count_that_version_1_lacks(printed):
-    printing.print_comparison({"old": read_report(GOLDEN), "new": read_report(GOLDEN_V2)})
+    printing.print_comparison(comparison(old=read_report(GOLDEN), new=read_report(GOLDEN_V2)))
     output = printed()
     assert row(output, "ours") == ["ours", "old", "valid", "0", "not", "not", "not"]
     assert CAVEAT in output
@@ -119,6 +120,31 @@ def test_a_sweep_gives_one_table_and_its_histories_can_be_judged_again(tmp_path,
     assert "is missing" in run_here("experiment", "judge", "flap/9s").stderr
 
 
+def test_sets_and_a_list_give_one_table_with_the_measure_of_the_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "grace.toml").write_text(
+        'faults = "2s cut a | b for 20s, 30s"\nstrategies = "gossip"\nusers = 30\ncrashes = "80%"\n'
+        'measure = "Wait after a broken connection"\n'
+        '[sets.usual]\n[sets.short]\ngrace_connection = "5s"\n'
+    )
+    done = run_here("experiment", "grace.toml", "--out", "grace", "--no-plots", "--jobs", "1")
+    assert done.returncode == 0, done.stderr
+    usual, short = (read_report(tmp_path / "grace/20s" / name) for name in ("usual", "short"))
+    waits = [report.outcomes[0].median("broken_wait_s") for report in (usual, short)]
+    assert waits[0] > 15 > waits[1]
+    assert row(done.stdout, "gossip") == ["gossip", "20s", "usual", f"{waits[0]:.0f} s"]
+
+    words = shlex.split(re.search("Repeat with: presence (.*)", done.stdout)[1])
+    again = run_here(*words, "--out", "again", "--no-plots", "--jobs", "1")
+    assert again.stdout.partition("Took")[0] == done.stdout.partition("Took")[0]
+
+
+def test_wrong_actions_that_break_no_rule_fail_the_command(tmp_path):
+    done = run_here("experiment", "judge", str(GOLDEN_V7), "--out", str(tmp_path), "--no-plots")
+    assert (done.returncode, row(done.stdout, "ours")[1]) == (1, "acted wrongly")
+    assert re.search(r"ours caused \d+ wrong actions without breaking a rule", done.stderr)
+
+
 def test_a_sweep_says_how_many_runs_it_plans_before_it_prepares_any(monkeypatch):
     monkeypatch.setattr(running, "draw_schedule", lambda *_: sys.exit(3))
     values = ",".join(f"{seconds}s" for seconds in range(1, 2_001))
@@ -138,7 +164,10 @@ def test_a_sweep_says_how_many_runs_it_plans_before_it_prepares_any(monkeypatch)
             "line 4: .*site b is not killed",
         ),
         ('sites = 2\nfault = "5s cut a; 9s cut c"', "line 2: fault = '9s cut c': there are 2"),
-        ('faults = [\n"5s cut a for 1s, 2s",\n"9s cut a for 1s, 2s"]', "line 3: .*a second list"),
+        (
+            'faults = [\n"5s, 6s cut a for 1s, 2s",\n"9s cut a for 1s, 2s"]',
+            "line 3: .*a third list",
+        ),
         ('faults = [\n"5s cut a for 1s, 9s every 5s until 1m"]', "line 2: .*shorter than 'every'"),
         ('faults = "5s cut a for 5s"\nfor = "1m"', "--duration has no effect with these faults"),
     ],
@@ -186,7 +215,11 @@ def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, m
         ("halves --trace-from 5s", "--trace-from has no effect without --trace"),
         ("list --users 5", "takes no arguments"),
         ("custom", "must have a line"),
-        ("halves --for 5s,9s --moves 1%,2%", "sweep one value at a time"),
+        ("halves --for 5s,9s --moves 1%,2% --set a", "sweep at most two values at a time"),
+        ("halves --set lease=9s", "must be like 'tuned: lease=9s"),
+        ("halves --set a --set a", "is given twice"),
+        ("halves --set a:lease=9s --knob lease=9s,20s", "lease is a list, and also in the set a"),
+        ("halves --measure speed", "is not a measure"),
         ("all --for 5s,9s", "all cannot sweep duration"),
         ("judge taken --users 5", "only --fresh and --ghost-limit"),
     ],

@@ -5,8 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from presence_actors.lab.experiments.report import pages
-from presence_actors.lab.experiments.report.files import encode_report, read_report
+from presence_actors.lab.experiments.report.files import read_report
 from tests.command_line import run_here
 from tests.long_runs import variants
 from tests.project_files import ROOT, text_of
@@ -14,16 +13,11 @@ from tests.project_files import ROOT, text_of
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
-def write_json(report, folder, _timings, **_):
-    folder.mkdir(exist_ok=True)
-    (folder / "report.json").write_bytes(encode_report(report))
-
-
 def table_in(text, border):
     """Return each row as {heading: cell}, joined over the tables. Only its first line counts."""
     lines = [re.split(border, line)[1:-1] for line in text.splitlines() if re.match(border, line)]
     rows = [[cell.strip() for cell in cells] for cells in lines]
-    starts = [index for index, cells in enumerate(rows) if cells[0] == "Strategy"]
+    starts = [index for index, cells in enumerate(rows) if cells[0] in ("Strategy", "For an app")]
     joined = {}
     for start, end in pairwise([*starts, len(rows)]):
         body = [cells for cells in rows[start + 1 : end] if cells[0] not in ("", "---")]
@@ -37,18 +31,16 @@ def play(tmp_path, monkeypatch):
     """Return a function that runs the command of a section, and returns both and its output."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    # Other tests cover the plots, which would take most of the time.
-    monkeypatch.setattr(pages, "write_report", write_json)
 
-    def run(step):
+    def run(step, *options, status=0):
         page = text_of(ROOT / "docs/experiments.md")
         section = page.partition(f"\n## {step}\n")[2].partition("\n##")[0]
         files = re.findall(r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL)
         for name, text in files:
             (tmp_path / name).write_text(text)
         (command,) = re.findall(r"^\$ presence (.*)$", section, re.MULTILINE)
-        done = run_here(*command.split(), "--jobs", "1")
-        assert done.returncode == 0, done.stderr
+        done = run_here(*command.split(), "--jobs", "1", *options)
+        assert done.returncode == status, done.stderr
         return section, done.stdout
 
     return run
@@ -59,7 +51,8 @@ def play(tmp_path, monkeypatch):
     variants("Cut two sites apart", "Your own strategy", "Your own trace"),
 )
 def test_a_step_prints_what_the_tutorial_shows(step, play):
-    section, printed = play(step)
+    # Other tests cover the plots, which would take most of the time.
+    section, printed = play(step, "--no-plots")
     measures = printed.partition("False offlines (invented")[0]
     shown, printed = table_in(section, r"\|"), table_in(measures, "[│┃]")
     assert [{key: row[key] for key in shown[0]} for row in printed] == shown
@@ -76,3 +69,9 @@ def test_the_models_survive_a_flapping_link_for_the_grace_period_and_ours_always
     models = {"gossip", "ttl 10s", "ttl 30s", "ttl 90s"}
     assert wrong == {"5s": set(), "15s": {"ttl 10s"}, "25s": models, "45s": models}
     assert (tmp_path / "flap/sweep.png").exists()
+
+
+@pytest.mark.long
+def test_the_sets_of_settings_give_the_table_of_the_tutorial(play):
+    section, printed = play("Compare sets of settings", "--no-plots", status=1)
+    assert table_in(printed, "[│┃]") == table_in(section, r"\|") != []

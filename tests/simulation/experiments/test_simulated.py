@@ -236,7 +236,7 @@ def test_the_minority_signs_off_only_devices_that_cannot_reach_another_site() ->
     free, pinned = (
         _judged("2s cut c for 40s", Strategy.OURS_QUICK, pinned=one) for one in (False, True)
     )
-    assert (free.verdict, pinned.verdict) == (Verdict.VALID, Verdict.VALID)
+    assert (free.verdict, pinned.verdict) == (Verdict.VALID, Verdict.ACTED_WRONGLY)
     assert free.measures["wrong_actions"] == 0 < pinned.measures["wrong_actions"]
     assert free.measures["unserved_s"] < 1 < pinned.measures["unserved_s"]
 

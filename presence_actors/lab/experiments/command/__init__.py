@@ -1,7 +1,7 @@
 """`presence experiment`: runs or sweeps an experiment, and lists, compares and judges them.
 
-`parameters` reads flags and files, `running` runs the trials and writes the reports, and `printing`
-shows the results on the terminal.
+`parameters` reads flags and files, and `sweeps` expands their lists. `running` runs the trials and
+writes the reports, and `printing` shows the results on the terminal.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from presence_actors.lab.experiments.command.parameters import (
     in_file,
     read_file,
     read_flags,
-    sweep_of,
+    read_measures,
 )
+from presence_actors.lab.experiments.command.sweeps import sweep_of
 from presence_actors.lab.experiments.fault_lines import BadLine
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ _What = Annotated[
         metavar="WHAT",
         description="A TOML file, a topology, `custom` with --fault, `all` for every topology, or "
         "`list` to explain them. With reports: `compare A B`, or `judge A` to judge it again. "
-        "A list in place of a value sweeps it, as in --for 30s,60s.",
+        "A list in place of a value sweeps it, as in --for 30s,60s. A sweep can have two lists.",
         show_default=False,
     ),
 ]
@@ -68,16 +69,34 @@ _Knob = Annotated[
         rich_help_panel="Strategies",
     ),
 ]
+_Sets = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set",
+        metavar="'NAME: SETTING=TIME, ...'",
+        description="A named set of timing settings, to compare with the other sets; repeatable. "
+        "A name alone changes no setting.",
+        rich_help_panel="Strategies",
+    ),
+]
+_Measure = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME,...",
+        description="Measures for the main table and for the plot of several reports, by key or "
+        "title, such as unserved_s; `list` has all.",
+    ),
+]
 
 
 def register(app: typer.Typer) -> None:
     """Add this package's command, with a flag for each parameter."""
-    *own, knob, _flags = inspect.signature(experiment, eval_str=True).parameters.values()
+    *own, knob, sets, _flags = inspect.signature(experiment, eval_str=True).parameters.values()
 
     def command(**by_name: Any) -> None:  # noqa: ANN401  # no flag may be called so
         experiment(**by_name)
 
-    command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS), knob])  # type: ignore[attr-defined]
+    command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS), knob, sets])  # type: ignore[attr-defined]
     app.command("experiment", description=experiment.__doc__, no_args_is_help=True)(command)
 
 
@@ -96,7 +115,9 @@ def experiment(
     jobs: _Jobs = None,
     plots: _Plots = True,
     histories: _Histories = True,
+    measure: _Measure = None,
     knob: _Knob = None,
+    sets: _Sets = None,
     **flags: object,
 ) -> None:
     """Break the network under several presence strategies, and report what each got wrong."""
@@ -104,22 +125,22 @@ def experiment(
     from presence_actors.lab.experiments.topologies import TOPOLOGIES
 
     first, *rest = what
-    has_parameters = bool(knob or jobs or not plots or not histories) or any(flags.values())
-    output = running.Output(out, jobs, plots=plots, histories=histories)
+    has_parameters = bool(knob or sets or jobs or not histories) or any(flags.values())
+    output = running.Output(out, jobs, plots, histories, read_measures(measure or ()))
     match first.lower():
         case "list":
-            if rest or out or has_parameters:
+            if rest or out or measure or not plots or has_parameters:
                 raise UsageError("`presence experiment list` takes no arguments")
             printing.print_catalogue()
         case "compare":
             if len(rest) < 2 or has_parameters:  # noqa: PLR2004
                 raise UsageError(
-                    "compare takes two or more reports, and no option but --out",
+                    "compare takes two or more reports, and only --out, --measure and --no-plots",
                     remedy="run `presence experiment compare FOLDER FOLDER`",
                 )
-            running.compare([Path(path) for path in rest], out)
+            running.compare([Path(path) for path in rest], output)
         case "judge":
-            rules = read_flags(flags, ())
+            rules = read_flags(flags, (), sets or ())
             if len(rest) != 1 or knob or jobs or rules.keys() - {"settings", *_RULES}:
                 raise UsageError(
                     "judge takes one report, and of the parameters only --fresh and --ghost-limit",
@@ -130,18 +151,18 @@ def experiment(
                 Path(rest[0]), {one: rules[one] for one in _RULES if one in rules}, output
             )
         case "all" if not rest:
-            typed = read_flags(flags, knob or ())
+            typed = read_flags(flags, knob or (), sets or ())
             _require_no_list(typed | {"topology": "halves"}, "all")
             running.run_all(
                 [experiment_of({"topology": one, **typed}) for one in TOPOLOGIES], output
             )
         case _:
-            _run_named(what, read_flags(flags, knob or ()), output)
+            _run_named(what, read_flags(flags, knob or (), sets or ()), output)
 
 
 def _require_no_list(fields: dict[str, Any], command: str) -> None:
     if sweep := sweep_of(fields):
-        raise UsageError(f"{command} cannot sweep {sweep[0].name}", remedy="give one value")
+        raise UsageError(f"{command} cannot sweep {sweep.names[0]}", remedy="give one value")
 
 
 def _run_named(what: list[str], typed: dict[str, Any], output: Output) -> None:
@@ -156,6 +177,8 @@ def _run_named(what: list[str], typed: dict[str, Any], output: Output) -> None:
     if len(what) > 1:
         raise UsageError(f"{what[1]} follows the file", remedy="run one experiment at a time")
     fields = read_file(path)
+    measures = fields.pop("measures", ())
+    output = output._replace(measures=output.measures or measures)
     settings = fields["settings"] | typed["settings"]
     try:
         _run_fields(path.stem, fields | typed | {"settings": settings}, output)
@@ -169,6 +192,6 @@ def _run_fields(name: str, fields: dict[str, Any], output: Output) -> None:
     from presence_actors.lab.experiments.command import running
 
     if sweep := sweep_of(fields):
-        running.run_sweep(*sweep, name, output)
+        running.run_sweep(sweep, name, output)
     else:
         running.run_one(experiment_of(fields), name, output)

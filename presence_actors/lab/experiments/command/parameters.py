@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from enum import StrEnum
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -38,30 +39,28 @@ from presence_actors.lab.experiments.fault_lines import (
     read_faults,
     sites_named,
 )
+from presence_actors.lab.experiments.report.study import SETS, Key
+from presence_actors.lab.experiments.results import MEASURES
 from presence_actors.lab.experiments.trace_table import ROLES
 from presence_actors.lab.experiments.trace_times import FORMATS
 from presence_actors.lab.fault_language import with_compact_amounts
 from presence_actors.runtime.operator_files import decode_text
 
-__all__ = [
-    "DEFAULTS",
-    "PARAMETERS",
-    "Parameter",
-    "Swept",
-    "command_line",
-    "experiment_of",
-    "in_file",
-    "read_file",
-    "read_flags",
-    "sweep_of",
-]
-
-#: {field of `Experiment`: value}. One value, or one of the settings, may be `Swept`.
+#: {field of `Experiment`: value}. A value, or one of the settings, may be `Swept`. Two further
+#: keys may be there: `sets`, a `Swept` of settings, and `measures`.
 Fields = dict[str, Any]
 
 DEFAULTS: Final = Experiment(topology="")
 
+#: A plot can show two lists: one along its axis, and one as its lines or rows.
+LISTS_MAX: Final = 2
+
 _SETTINGS: Final = ("settings", "knobs")
+_SETS: Final = ("sets", "set")
+_MEASURES: Final = ("measures", "measure")
+#: The name of a set names a folder too.
+_SET_NAME: Final = re.compile(r"\w[\w-]{0,39}")
+_THIRD_LIST: Final = "a third list; sweep at most two values at a time"
 #: Times or shares with commas between them, in the line of a fault.
 _LIST: Final = re.compile(r"\[?(?!\d+,\d+%)\b(\d[\w.%]*(?:\s*,\s*\d[\w.%]*)+)\]?")
 #: The value of an argument. In a sweep it names a folder, so it cannot be `..`.
@@ -70,12 +69,13 @@ _MIXED: Final = "mixes shares with and without %; give each value its unit, as i
 
 
 class Swept(NamedTuple):
-    """A list in place of a value."""
+    """A value with lists in it. Only faults and arguments can have more than one."""
 
-    name: str
-    #: {text: value}.
-    values: dict[str, Any]
-    #: The flag and its texts, which give this list.
+    #: What each list is of.
+    names: tuple[str, ...]
+    #: {a text of each list: the value with those}.
+    values: dict[Key, Any]
+    #: The flags and their texts, which give these lists.
     words: list[str]
 
 
@@ -139,18 +139,25 @@ def _lines(_name: str, text: str) -> tuple[str, ...] | Swept:
     lists = [(index, found) for index, line in compact for found in _LIST.finditer(line)]
     if not lists:
         return lines
-    index, found = lists[-1]
-    if len(lists) > 1:
-        raise BadLine(index, lines[index], "has a second list; sweep one value at a time")
+    choices = [[value.strip() for value in found[1].split(",")] for _, found in lists]
+    for number, ((index, _), texts) in enumerate(zip(lists, choices, strict=True)):
+        if number == LISTS_MAX or _mixes_units(texts):
+            raise BadLine(
+                index, lines[index], _MIXED if number < LISTS_MAX else f"has {_THIRD_LIST}"
+            )
 
-    def line_with(value: str) -> str:
-        return found.string[: found.start()] + value + found.string[found.end() :]
+    def lines_with(key: Key) -> tuple[str, ...]:
+        filled = list(lines)
+        for index, found in lists:
+            filled[index] = found.string
+        # From the right, so that the place of an earlier list in the same line stays valid.
+        for (index, found), value in reversed([*zip(lists, key, strict=True)]):
+            filled[index] = filled[index][: found.start()] + value + filled[index][found.end() :]
+        return tuple(filled)
 
-    texts = [value.strip() for value in found[1].split(",")]
-    if _mixes_units(texts):
-        raise BadLine(index, lines[index], _MIXED)
-    values = {one: (*lines[:index], line_with(one), *lines[index + 1 :]) for one in texts}
-    return Swept(line_with("…"), values, ["--faults", "; ".join(lines)])
+    names = (f"{found.string[: found.start()]}…{found.string[found.end() :]}" for _, found in lists)
+    values = {key: lines_with(key) for key in product(*choices)}
+    return Swept(tuple(names), values, ["--faults", "; ".join(lines)])
 
 
 def _arguments(name: str, text: str) -> tuple[str, ...] | Swept:
@@ -164,16 +171,19 @@ def _arguments(name: str, text: str) -> tuple[str, ...] | Swept:
             raise ConfigError(name, line, _MIXED)
         given[key] = texts
     lists = [key for key, texts in given.items() if len(texts) > 1]
-    if len(lists) > 1:
-        raise ConfigError(name, lists[1], "is a second list; sweep one value at a time")
+    if len(lists) > LISTS_MAX:
+        raise ConfigError(name, lists[LISTS_MAX], f"is {_THIRD_LIST}")
 
     def joined(values: Mapping[str, list[str]]) -> tuple[str, ...]:
         return tuple(f"{key}={', '.join(texts)}" for key, texts in values.items())
 
     if not lists:
         return joined(given)
-    swept = {one: joined(given | {lists[0]: [one]}) for one in given[lists[0]]}
-    return Swept(lists[0], swept, ["--arguments", "; ".join(joined(given))])
+    swept = {
+        key: joined(given | {listed: [text] for listed, text in zip(lists, key, strict=True)})
+        for key in product(*(given[listed] for listed in lists))
+    }
+    return Swept(tuple(lists), swept, ["--arguments", "; ".join(joined(given))])
 
 
 def _mixes_units(texts: list[str]) -> bool:
@@ -267,7 +277,7 @@ class Parameter:
             return found
         if _mixes_units([*found]):
             raise ConfigError(name, ", ".join(found), _MIXED)
-        return Swept(self.name.replace("_", " "), found, [self.flags[0], ", ".join(found)])
+        return _swept(self.name.replace("_", " "), found, [self.flags[0], ", ".join(found)])
 
 
 def _one_or_several(read: Callable[[str], Any], parts: list[str]) -> Any:  # noqa: ANN401
@@ -295,7 +305,55 @@ def _setting(name: str, parts: list[str]) -> tuple[str, int | Swept]:
     found = _one_or_several(lambda text: parse_knob(name, text)[1], parts)
     if not isinstance(found, dict):
         return field, found
-    return field, Swept(field.removesuffix("_ms"), found, ["--knob", f"{field}={','.join(found)}"])
+    return field, _swept(field.removesuffix("_ms"), found, ["--knob", f"{field}={','.join(found)}"])
+
+
+def _swept(name: str, values: Mapping[str, Any], words: list[str]) -> Swept:
+    return Swept((name,), {(text,): value for text, value in values.items()}, words)
+
+
+def _add_to_set(sets: dict[str, dict[str, int]], name: str, *setting: str) -> None:
+    """Add a set, and to it a setting, if its name and its time are given."""
+    if not _SET_NAME.fullmatch(name):
+        raise ConfigError("set", name, "must be a name of up to 40 letters, digits and hyphens")
+    if any(name != other and name.lower() == other.lower() for other in sets):
+        raise ConfigError("set", name, "differs from another name only in its case")
+    settings = sets.setdefault(name, {})
+    if setting:
+        field, span_ms = _setting(setting[0], [*setting[1:]])
+        if isinstance(span_ms, Swept) or field in settings:
+            raise ConfigError(f"set {name}", setting[0], "must have one value in a set")
+        settings[field] = span_ms
+
+
+def _swept_sets(sets: Mapping[str, Mapping[str, int]]) -> Fields:
+    """Return the field `sets`, if there are any."""
+    words = []
+    for name, settings in sets.items():
+        texts = ", ".join(f"{field}={span_text(span_ms)}" for field, span_ms in settings.items())
+        words += ["--set", f"{name}: {texts}" if texts else name]
+    return {"sets": _swept(SETS, sets, words)} if sets else {}
+
+
+def read_measures(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the keys of measures that are given by key or by title.
+
+    >>> read_measures(["Without service, wait_s"])
+    ('unserved_s', 'wait_s')
+
+    Raises:
+        ConfigError: A measure is unknown.
+    """
+    keys = {plain_name(name): key for key in MEASURES for name in (MEASURES[key].title, key)}
+    names = [name.strip() for text in texts for name in text.split(",")]
+    for name in names:
+        if plain_name(name) not in keys:
+            close = difflib.get_close_matches(plain_name(name), keys, n=1)
+            hint = (
+                f"did you mean {keys[close[0]]}?" if close else "`presence experiment list` has all"
+            )
+            raise ConfigError("measure", name, f"is not a measure; {hint}")
+    return tuple(dict.fromkeys(keys[plain_name(name)] for name in names))
 
 
 _RUN, _FAULT, _LOAD, _COMPARE, _JUDGE = "Run", "Fault", "Workload", "Strategies", "Judge"
@@ -405,8 +463,10 @@ PARAMETERS: Final = (
 _BY_NAME: Final = {name: one for one in PARAMETERS for name in (one.name, one.alias) if name}
 
 
-def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
-    """Return the fields that flags set, given by the parameters' names, and `--knob`.
+def read_flags(
+    flags: Mapping[str, object], knobs: Iterable[str], sets: Iterable[str] = ()
+) -> Fields:
+    """Return the fields that flags set, given by the parameters' names, `--knob` and `--set`.
 
     Raises:
         ConfigError: A value is invalid.
@@ -419,30 +479,18 @@ def read_flags(flags: Mapping[str, object], knobs: Iterable[str]) -> Fields:
         if not equals:
             raise ConfigError("--knob", text, "must be name=duration, such as grace_connection=5s")
         field, settings[field] = _setting(name, [value])
-    return fields | {"settings": settings}
-
-
-def sweep_of(fields: Fields) -> tuple[Swept, dict[str, Experiment]] | None:
-    """Return the list among the fields, if there is one, and the experiment of each value.
-
-    Raises:
-        UsageError: There are two lists.
-    """
-    settings = fields["settings"]
-    lists = [one for one in (*fields.values(), *settings.values()) if isinstance(one, Swept)]
-    if not lists:
-        return None
-    if len(lists) > 1:
-        reason = f"both {lists[0].name!r} and {lists[1].name!r} are lists"
-        raise UsageError(reason, remedy="sweep one value at a time")
-
-    def put(value: object, into: Fields) -> Fields:
-        return {key: value if given is lists[0] else given for key, given in into.items()}
-
-    return lists[0], {
-        text: experiment_of(put(value, fields) | {"settings": put(value, settings)})
-        for text, value in lists[0].values.items()
-    }
+    named: dict[str, dict[str, int]] = {}
+    for text in sets:
+        name, _, rest = (part.strip() for part in text.partition(":"))
+        pairs = [part.partition("=") for part in re.split("[,;]", rest) if part.strip()]
+        if "=" in name or not all(equals for _, equals, _ in pairs):
+            raise ConfigError("--set", text, "must be like 'tuned: lease=9s, heartbeat=15s'")
+        if name in named:
+            raise ConfigError("--set", name, "is given twice")
+        _add_to_set(named, name)
+        for setting, _, value in pairs:
+            _add_to_set(named, name, setting.strip(), value.strip())
+    return fields | {"settings": settings} | _swept_sets(named)
 
 
 def experiment_of(fields: Fields) -> Experiment:
@@ -488,19 +536,22 @@ def read_file(path: Path) -> Fields:
     """
     fields: Fields = {}
     settings: Fields = {}
+    sets: dict[str, dict[str, int]] = {}
     remedy = "give a file, or a topology of `presence experiment list`"
-    for key_path, given, _, where in read_entries(path, "experiment file", remedy):
+    for key_path, given, _, where in read_entries(path, "experiment file", remedy, tables=_SETS):
         if key_path[0] == "promise":
             continue  # The shards and users of `presence sim --schedule`.
         is_setting = len(key_path) > 1 and plain_name(key_path[0]) in _SETTINGS
         into = settings if is_setting else fields
         try:
             parts = [str(one).lower() for one in (given if isinstance(given, list) else [given])]
-            field, value = (
-                _setting(plain_name(key_path[-1]), parts)
-                if is_setting
-                else _read_entry(key_path, given)
-            )
+            if plain_name(key_path[0]) in _SETS:
+                _read_set_entry(sets, key_path[1:], None if given == {} else parts)
+                continue
+            if is_setting:
+                field, value = _setting(plain_name(key_path[-1]), parts)
+            else:
+                field, value = _read_entry(key_path, given)
         except BadLine as error:
             raise in_file(error, path) from error
         except (ConfigError, UsageError) as error:
@@ -515,7 +566,21 @@ def read_file(path: Path) -> Fields:
         raise UsageError(f"{path} names no topology", remedy=remedy)
     if fields.get("trace"):
         fields["trace"] = str(path.parent / Path(fields["trace"]).expanduser())
-    return fields | {"settings": settings}
+    return fields | {"settings": settings} | _swept_sets(sets)
+
+
+def _read_set_entry(
+    sets: dict[str, dict[str, int]], key_path: KeyPath, parts: list[str] | None
+) -> None:
+    """Read what is under `sets`. An empty table has no `parts`."""
+    match key_path, parts:
+        case [name], None:
+            _add_to_set(sets, name)
+        case [name, setting], [_, *_]:
+            _add_to_set(sets, name, plain_name(setting), *parts or ())
+        case _:
+            remedy = 'write [sets.tuned], and under it settings such as lease = "9s"'
+            raise UsageError("each set must be a table of settings", remedy=remedy)
 
 
 def in_file(error: BadLine, path: Path) -> ConfigError:
@@ -544,6 +609,8 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
     name = plain_name(key_path[-1]).replace("_", "")
     if name == "topology":
         return "topology", topology_named(str(given)).name
+    if name in _MEASURES:
+        return "measures", read_measures(map(str, given if isinstance(given, list) else [given]))
     for known, parameter in _BY_NAME.items():
         if known.replace("_", "") == name:
             value = parameter.read(key_path[-1], given)
@@ -555,13 +622,13 @@ def _read_entry(key_path: KeyPath, given: object) -> tuple[str, Any]:
                 reason = "an experiment file cannot name an adapter, which is code"
                 raise UsageError(reason, remedy="give it on the command line, with --system")
             return parameter.field, value
-    close = difflib.get_close_matches(name, ["topology", *_BY_NAME], n=1)
+    close = difflib.get_close_matches(name, ["topology", "measure", *_BY_NAME], n=1)
     remedy = f"did you mean {close[0]}?" if close else "`presence experiment --help` lists them"
     raise UsageError(f"{key_path[-1]} is not a parameter of an experiment", remedy=remedy)
 
 
-def command_line(experiment: Experiment, swept: Swept | None = None) -> str:
-    """Return the command that runs an experiment again, or the sweep that begins with it."""
+def command_line(experiment: Experiment, instead: Iterable[list[str]] = ()) -> str:
+    """Return the command that runs an experiment again, with these flags in place of its own."""
     # These can have other defaults; see `experiment_of`.
     always = ["on", "seed", *["users"] * bool(experiment.trace)]
     faults = read_faults(experiment.faults, experiment.sites or sites_named(experiment.faults))
@@ -574,8 +641,8 @@ def command_line(experiment: Experiment, swept: Swept | None = None) -> str:
             given.append([one.flags[0]] if one.is_switch else [one.flags[0], one.text(experiment)])
     for name, span_ms in sorted(experiment.settings.items()):
         given.append(["--knob", f"{name}={span_text(span_ms)}"])
-    if swept:
-        given = [*(one for one in given if _subject(one) != _subject(swept.words)), swept.words]
+    for flag in instead:
+        given = [*(own for own in given if _subject(own) != _subject(flag)), flag]
     words = [
         "presence",
         "experiment",

@@ -3,7 +3,7 @@
 import shutil
 import textwrap
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Self
 
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
@@ -11,14 +11,13 @@ from rich.text import Text
 
 from presence_actors.cli.output import clean, console, table, warn
 from presence_actors.lab.experiments.definition import CUSTOM, Experiment, Strategy, Target
+from presence_actors.lab.experiments.report.study import Kind, Study
 from presence_actors.lab.experiments.report.wording import (
     APP_TEXT,
     CAVEAT,
-    MAIN_COLUMNS,
     NO_VALUE,
     NOT_RECORDED,
-    app_columns,
-    common_lines,
+    ORDER_TEXT,
     counted,
     differing_parameters,
     format_brief,
@@ -26,14 +25,15 @@ from presence_actors.lab.experiments.report.wording import (
     format_median,
     format_total,
     labels_of,
+    leaves_of_kind,
     leaves_text,
     listed,
     missing_cell,
-    outcomes_by_label,
     place_of,
     setup_text,
     spread_text,
-    sweep_text,
+    title_of,
+    titles_of,
     trace_text,
 )
 from presence_actors.lab.experiments.results import (
@@ -43,26 +43,12 @@ from presence_actors.lab.experiments.results import (
     Outcome,
     Report,
     Rule,
-    Sweep,
     Verdict,
-    ranked,
     says_too_little,
 )
 from presence_actors.lab.experiments.runner import Trial, count_trials, trials_of, why_left_out
 from presence_actors.lab.experiments.schedule import PLAYING
 from presence_actors.lab.experiments.topologies import LOSSES, TOPOLOGIES, lines_of
-
-__all__ = [
-    "TrialProgress",
-    "print_catalogue",
-    "print_comparison",
-    "print_failures",
-    "print_matrix",
-    "print_plan",
-    "print_report",
-    "print_sweep",
-    "steps_text",
-]
 
 # The catalogue.
 
@@ -74,7 +60,7 @@ _TARGETS: Final = {
 
 
 def print_catalogue() -> None:
-    """Print each topology, strategy and target, and what this machine cannot run."""
+    """Print each topology, strategy, measure and target, and what this machine cannot run."""
     topologies = table(None, "Topology", "Sites", "Fault, and its lines with the default times")
     for name, topology in (TOPOLOGIES | LOSSES).items():
         limit = " In the simulator or on hosts." * (name in LOSSES)
@@ -90,10 +76,14 @@ def print_catalogue() -> None:
     strategies.add_row("FILE.py:FUNCTION", "Your own model. The function returns its sites.")
     strategies.add_row("--system ADAPTER", "Any real system, on hosts.")
 
+    measures = table(None, "--measure", "Title", "Meaning")
+    for key, measure in MEASURES.items():
+        measures.add_row(key, measure.title, measure.meaning)
+
     targets = table(None, "--on", "Runs")
     for target, description in _TARGETS.items():
         targets.add_row(target, "\n".join([description, *_left_out(target)]))
-    console().print(topologies, strategies, targets, soft_wrap=False)
+    console().print(topologies, strategies, measures, targets, soft_wrap=False)
 
 
 def _left_out(target: Target) -> list[str]:
@@ -204,7 +194,12 @@ def _title(trial: Trial) -> str:
 #: The measures beside the verdict, and those of a second table. The report has all.
 _BESIDE: Final = tuple(key for pair in OFFLINE_COUNTS for key in pair)
 _BELOW: Final = ("agree_s", "ghosts", "lost_updates", "doubt_share", "right_share")
-_STYLES: Final = {Verdict.VALID: "green", Verdict.INVALID: "red", Verdict.UNKNOWN: "yellow"}
+_STYLES: Final = {
+    Verdict.INVALID: "red",
+    Verdict.ACTED_WRONGLY: "red",
+    Verdict.VALID: "green",
+    Verdict.UNKNOWN: "yellow",
+}
 _LETTERS: Final = {
     Rule.FALSE_OFFLINE: "F",
     Rule.GHOST: "G",
@@ -220,15 +215,14 @@ _Row = tuple[list[str], Outcome]
 _out = console()
 
 
-def print_report(report: Report) -> None:
+def print_report(study: Study) -> None:
     """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
-    experiment = report.experiment
-    _paragraph(f"{experiment.topology}: {report.description}")
-    _print_setup(report)
+    report = study.first
+    _paragraph(f"{report.experiment.topology}: {report.description}")
+    _print_setup(study)
     _print_trace(report)
     _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
-    _print_app(report)
-    _paragraph(APP_TEXT)
+    _print_app(study)
     for outcome in report.outcomes:
         if outcome.strategy is None and outcome.on is Target.HOSTS:
             _paragraph(f"{outcome.label}: {outcome.description}")
@@ -253,12 +247,14 @@ def print_failures(reports: Sequence[Report]) -> None:
                     warn(f"  {clean(call)}")
 
 
-def _print_setup(report: Report) -> None:
-    _paragraph(setup_text(report))
-    for line in report.lines[:_LINES_MAX]:
+def _print_setup(study: Study) -> None:
+    for setup in dict.fromkeys(map(setup_text, study.reports.values())):
+        _paragraph(setup)
+    lines = study.common_lines
+    for line in lines[:_LINES_MAX]:
         _out.print(f"  {clean(line)}")
-    if report.lines[_LINES_MAX:]:
-        _out.print(f"  and {len(report.lines) - _LINES_MAX:,} more, which the report has")
+    if lines[_LINES_MAX:]:
+        _out.print(f"  and {len(lines) - _LINES_MAX:,} more, which the report has")
 
 
 def _print_trace(report: Report) -> None:
@@ -292,62 +288,83 @@ def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None
         _paragraph(f"Left out: {topology}: {reason}")
 
 
-def print_comparison(reports: Mapping[str, Report]) -> None:
+def print_comparison(study: Study) -> None:
     """Print the parameters that differ, then the results of each strategy in each report."""
-    differing = differing_parameters(dict(reports))
-    parameters = table(None, "Parameter", *map(clean, reports))
+    differing = differing_parameters(study.reports.values())
+    parameters = table(None, "Parameter", *(clean(name) for (name,) in study.reports))
     for title, texts in differing.items():
         parameters.add_row(title, *map(clean, texts))
     _out.print(parameters if differing else "The reports have the same parameters.")
+    _print_setup(study)
     by_label: dict[str, list[_Row]] = {}
-    for name, report in reports.items():
+    for (name,), report in study.reports.items():
         for one in report.outcomes:
             by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
     _print_results(["Strategy", "Report"], list(by_label.values()))
-    for name, report in reports.items():
-        _paragraph(f"{name}:")
-        _print_setup(report)
-        _print_app(report)
-    _paragraph(APP_TEXT)
+    _print_app(study)
 
 
-def print_sweep(sweep: Sweep) -> None:
+def print_sweep(study: Study) -> None:
     """Print what an app lives through with each system and each value."""
-    reports = sweep.reports
-    _paragraph(f"Values of: {sweep.name}")
-    for setup in dict.fromkeys(map(setup_text, reports.values())):
-        _paragraph(setup)
-    for line in common_lines(sweep):
-        _out.print(f"  {clean(line)}")
-    results = table(None, "System", "Value", *(MEASURES[key].title for key in MAIN_COLUMNS))
-    for label, outcomes in outcomes_by_label(reports).items():
-        for index, (value, one) in enumerate(outcomes.items()):
-            cells = (format_brief(key, one) for key in MAIN_COLUMNS)
-            results.add_row("" if index else clean(label), clean(value), *cells)
+    _paragraph(title_of(study))
+    _print_setup(study)
+    _print_app(study)
+    for key, report in study.reports.items():
+        for outcome in report.outcomes:
+            for finding in _main_findings(outcome) if outcome.shown_verdict else ():
+                where = f"{outcome.label} at {', '.join(key)}"
+                _paragraph(f"{where}, {finding.rule}: {finding.cause}. {finding.example}")
+    _out.print(f"Repeat with: {study.command}")
+
+
+def _print_app(study: Study) -> None:
+    """Print the main table, and the waits by kind of leave unless the user has chosen measures."""
+    columns, kinds = study.columns, study.leaves
+    # The other commands have printed the verdicts already.
+    has_verdicts = study.kind is Kind.SWEEP and any(one.shown_verdict for one in study.outcomes)
+
+    gap = "\n" if _out.width <= _WIDTH_MAX else " "
+
+    def measures(outcome: Outcome) -> list[str]:
+        verdicts = [outcome.shown_verdict or NO_VALUE] * has_verdicts
+        cells = (format_brief(key, outcome).replace(" (", "\n(") for key in columns)
+        return [*(verdict.replace(" ", gap) for verdict in verdicts), *cells]
+
+    def waits(outcome: Outcome) -> list[str]:
+        cells = (
+            [format_brief(kind.wait_key, outcome), leaves_of_kind(kind, outcome)] for kind in kinds
+        )
+        return ["\n".join(filter(None, parts)) for parts in cells]
+
+    _print_rows(study, "For an app", ["Verdict"] * has_verdicts + titles_of(columns), measures)
+    if kinds and not study.chosen:
+        _print_rows(study, "By kind of leave", titles_of(kind.wait_key for kind in kinds), waits)
+    notes = [spread_text(study.reports.values())]
+    if study.kind is Kind.EXPERIMENT and (leaves := leaves_text(study.first)):
+        notes.append(f"The waits are from {leaves}.")
+    if silent := dict.fromkeys(one.label for one in study.outcomes if says_too_little(one)):
+        where = "" if study.kind is Kind.EXPERIMENT else " in some rows"
+        notes.append(f"Says too little{where}: {listed(silent)}.")
+    _paragraph(" ".join(notes))
+    _paragraph(APP_TEXT if study.kind is Kind.SWEEP else f"{APP_TEXT} {ORDER_TEXT}")
+
+
+def _print_rows(
+    study: Study, corner: str, titles: list[str], cells_of: Callable[[Outcome], list[str]]
+) -> None:
+    """Print a table with a row for each system in each report."""
+    results = table(None, corner, *map(clean, study.heads), *titles)
+    for section in study.sections:
+        for key, outcome in section:
+            results.add_row(clean(outcome.label), *map(clean, key), *cells_of(outcome))
         results.add_section()
-    _out.print(results, soft_wrap=False)
-    _paragraph(sweep_text(sweep))
-    _out.print(f"Repeat with: {sweep.command}")
-
-
-def _print_app(report: Report) -> None:
-    keys, outcomes = app_columns(report), ranked(report.outcomes)
-    apps = table(None, "For an app", *(MEASURES[key].title for key in keys))
-    cells = [[format_brief(key, one).replace(" (", "\n(") for one in outcomes] for key in keys]
-    for one, *row in zip(outcomes, *cells, strict=True):
-        apps.add_row(clean(one.label), *row)
     if _out.width <= _WIDTH_MAX:
         # Left to itself, rich makes the columns equally wide, and breaks words and numbers.
-        for column, texts in zip(apps.columns[1:], cells, strict=True):
-            column.width = max(map(len, str(column.header).split() + "\n".join(texts).split("\n")))
-            column.no_wrap = True
-    _out.print(apps, soft_wrap=False)
-    notes = [spread_text([report])]
-    if leaves := leaves_text(report):
-        notes.append(f"The waits are from {leaves}.")
-    if silent := [one.label for one in outcomes if says_too_little(one)]:
-        notes.append(f"Says too little: {listed(silent)}.")
-    _paragraph(" ".join(notes))
+        results.padding = (0, 0, 0, 0) if study.names else results.padding
+        for column in results.columns:
+            lines = "\n".join(map(str, column.cells)).split("\n")
+            column.width = max(map(len, str(column.header).split() + lines))
+    _out.print(results, soft_wrap=False)
 
 
 def steps_text(timings: Mapping[str, float]) -> str:
@@ -357,8 +374,8 @@ def steps_text(timings: Mapping[str, float]) -> str:
 
 def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
     """Print the verdicts and the main measures, in two tables that each fit a terminal."""
-    verdicts = table(None, *heads, "Verdict", *(MEASURES[key].title for key in _BESIDE))
-    measures = table(None, *heads, *(MEASURES[key].title for key in _BELOW))
+    verdicts = table(None, *heads, "Verdict", *titles_of(_BESIDE))
+    measures = table(None, *heads, *titles_of(_BELOW))
     verdicts.columns[0].no_wrap = measures.columns[0].no_wrap = True
     for rows in sections:
         for names, outcome in rows:

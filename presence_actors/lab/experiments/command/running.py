@@ -24,26 +24,22 @@ from presence_actors.cli.quantities import span_text
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.lab.bench.meters import commit_of, cores
 from presence_actors.lab.experiments.command import printing
-from presence_actors.lab.experiments.command.parameters import Swept, command_line
+from presence_actors.lab.experiments.command.parameters import command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress
+from presence_actors.lab.experiments.command.sweeps import Sweep
 from presence_actors.lab.experiments.definition import Experiment, Target
 from presence_actors.lab.experiments.own_strategy import OwnStrategy, own_strategies
 from presence_actors.lab.experiments.own_system import OwnSystem, own_systems
-from presence_actors.lab.experiments.report import pages, sweep_page
 from presence_actors.lab.experiments.report.files import read_report
 from presence_actors.lab.experiments.report.histories import (
     read_recording,
     remove_recording,
     write_recording,
 )
-from presence_actors.lab.experiments.report.wording import code_of
-from presence_actors.lab.experiments.results import (
-    REPORT_VERSION,
-    Provenance,
-    Report,
-    Sweep,
-    Verdict,
-)
+from presence_actors.lab.experiments.report.page import write_study
+from presence_actors.lab.experiments.report.study import Key, Kind, Study, folder_of
+from presence_actors.lab.experiments.report.wording import code_of, counted
+from presence_actors.lab.experiments.results import REPORT_VERSION, Provenance, Report, Verdict
 from presence_actors.lab.experiments.runner import (
     Finished,
     Trial,
@@ -59,8 +55,6 @@ from presence_actors.lab.experiments.workload import draw_schedule
 from presence_actors.lab.process_pool import in_processes
 from presence_actors.runtime.gc_tuning import tune_collector
 
-__all__ = ["Output", "compare", "judge", "run_all", "run_one", "run_sweep"]
-
 _PROJECT: Final = Path(__file__).parents[4]
 _TURN_SECONDS: Final = 2.0
 
@@ -72,6 +66,8 @@ class Output(NamedTuple):
     jobs: int | None
     plots: bool
     histories: bool
+    #: The keys of the measures to show, if not the usual ones.
+    measures: tuple[str, ...]
 
 
 class _Files(NamedTuple):
@@ -109,7 +105,7 @@ def run_one(experiment: Experiment, name: str, output: Output) -> None:
         ((report, timings),) = _run({folder: prepared}, output)
     if not report.outcomes:
         _exit_by_verdict([report])
-    printing.print_report(report)
+    printing.print_report(Study.of(report, output.measures))
     say(f"Made by {code_of(report)}.")
     say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
     say(f"Report: {folder / 'report.html'}")
@@ -127,26 +123,27 @@ def _prepared(experiment: Experiment) -> tuple[Experiment, _Files]:
     return experiment, files
 
 
-def run_sweep(swept: Swept, experiments: dict[str, Experiment], name: str, output: Output) -> None:
-    """Run an experiment for each value, and join their results in one table and one plot."""
+def run_sweep(sweep: Sweep, name: str, output: Output) -> None:
+    """Run each experiment of a sweep, and join their results in one table and one plot."""
     began = time.monotonic()
-    printing.print_plan([*experiments.values()])
-    prepared = {text: _prepared(one) for text, one in experiments.items()}
-    for one in experiments.values():
-        _prepare_machines(one)
+    printing.print_plan([*sweep.experiments.values()])
+    prepared = {key: _prepared(experiment) for key, experiment in sweep.experiments.items()}
+    for experiment in sweep.experiments.values():
+        _prepare_machines(experiment)
     with _folder(output.folder, name) as folder:
-        folders = {folder / sweep_page.folder_name(text): one for text, one in prepared.items()}
+        folders = {folder / folder_of(key): ready for key, ready in prepared.items()}
         # The plots of each value would take longer than most sweeps.
         every = [report for report, _ in _run(folders, output._replace(plots=False))]
-        reports = {text: one for text, one in zip(prepared, every, strict=True) if one.outcomes}
+        reports = {key: one for key, one in zip(prepared, every, strict=True) if one.outcomes}
         if not reports:
             _exit_by_verdict(every)
-        sweep = Sweep(swept.name, reports, command_line(every[0].experiment, swept))
-        sweep_page.write_sweep(sweep, folder, plots=output.plots)
-    printing.print_sweep(sweep)
+        command = sweep.command_line(every[0].experiment, output.measures)
+        study = Study(Kind.SWEEP, sweep.names, reports, output.measures, command)
+        page = write_study(study, folder, plots=output.plots)
+    printing.print_sweep(study)
     say(f"Made by {code_of(every[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
-    say(f"Report: {folder / 'sweep.html'}")
+    say(f"Report: {page}")
     _exit_by_verdict(every)
 
 
@@ -171,12 +168,11 @@ def judge(path: Path, rules: dict[str, int], output: Output) -> None:
         provenance=provenance,
         outcomes=outcomes,
     )
-    with _folder(
-        output.folder, f"{source.resolve().name.removeprefix('report-')}-judged"
-    ) as folder:
-        pages.write_report(report, folder, {}, plots=output.plots)
-    printing.print_report(report)
-    say(f"Report: {folder / 'report.html'}")
+    study, name = Study.of(report, output.measures), source.resolve().name.removeprefix("report-")
+    with _folder(output.folder, f"{name}-judged") as folder:
+        page = write_study(study, folder, plots=output.plots)
+    printing.print_report(study)
+    say(f"Report: {page}")
     _exit_by_verdict([report])
 
 
@@ -200,15 +196,17 @@ def run_all(experiments: Sequence[Experiment], output: Output) -> None:
         left_out |= {
             one.experiment.topology: "every strategy failed" for one in every if not one.outcomes
         }
-        pages.write_overview(reports, left_out, folder, plots=output.plots)
+        by_name: dict[Key, Report] = {(report.experiment.topology,): report for report in reports}
+        study = Study(Kind.TOPOLOGIES, ("topology",), by_name, output.measures, left_out=left_out)
+        page = write_study(study, folder, plots=output.plots)
     printing.print_matrix(reports, left_out)
     say(f"Made by {code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
-    say(f"Reports: {folder / 'index.html'}")
+    say(f"Reports: {page}")
     _exit_by_verdict(every)
 
 
-def compare(paths: Sequence[Path], out: Path | None) -> None:
+def compare(paths: Sequence[Path], output: Output) -> None:
     """Print and draw reports side by side."""
     places = [
         path.resolve().parent if path.name == "report.json" else path.resolve() for path in paths
@@ -218,11 +216,14 @@ def compare(paths: Sequence[Path], out: Path | None) -> None:
     names = [place.name.removesuffix(".json") for place in places]
     if len(set(names)) < len(names):
         names = [os.path.relpath(place, os.path.commonpath(places)) for place in places]
-    reports = {name: read_report(path) for name, path in zip(names, paths, strict=True)}
-    with _folder(out, "compare") as folder:
-        pages.write_comparison(reports, folder)
-    printing.print_comparison(reports)
-    say(f"Report: {folder / 'compare.html'}")
+    reports: dict[Key, Report] = {
+        (name,): read_report(path) for name, path in zip(names, paths, strict=True)
+    }
+    study = Study(Kind.COMPARISON, ("report",), reports, output.measures)
+    with _folder(output.folder, "compare") as folder:
+        page = write_study(study, folder, plots=output.plots)
+    printing.print_comparison(study)
+    say(f"Report: {page}")
 
 
 def _prepare_machines(experiment: Experiment) -> None:
@@ -295,7 +296,7 @@ def _run(
             progress.show(f"{experiment.topology}: drawing the report")
             timings, began = _timings(done), time.monotonic()
             if report.outcomes:
-                pages.write_report(report, folder, timings, plots=output.plots)
+                write_study(Study.of(report, output.measures), folder, plots=output.plots)
             results.append((report, timings | {"drawing": time.monotonic() - began}))
     return results
 
@@ -423,11 +424,17 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
 
 
 def _exit_by_verdict(reports: list[Report]) -> None:
-    """Fail if ours was invalid or proved nothing, or if a strategy or an adapter failed."""
+    """Fail unless ours was valid, or if a strategy or an adapter failed."""
     printing.print_failures(reports)
     ours = [one for report in reports for one in report.outcomes if one.shown_verdict]
     if any(one.verdict is Verdict.UNKNOWN for one in ours):
         warn("presence: nothing was proved where the verdict is unknown: no fault took effect")
+    wrong = [run for one in ours for run in one.runs if run.verdict is Verdict.ACTED_WRONGLY]
+    if actions := round(sum(run.measures["wrong_actions"] or 0 for run in wrong)):
+        warn(
+            f"presence: ours caused {counted(actions, 'wrong action')} without breaking a rule: "
+            "its settings may wait less than these devices need to return"
+        )
     has_failures = any(report.failures for report in reports)
     if has_failures or any(one.verdict is not Verdict.VALID for one in ours):
         raise typer.Exit(1)

@@ -1,6 +1,6 @@
-"""Presents the results of experiments as pages, plots and JSON.
+"""Presents the results of experiments as a page, plots, CSV and JSON.
 
-Start with `pages` and `sweep_page`. A page is one file without scripts. Its `plots` are made of
-small `panels`, which `figures` renders one by one for the page, where they stack on a phone, and
-together as PNG, SVG and PDF. `tables` and `histories` write the files for other programs.
+Start with `study`: the reports that one command has made or joined, and the measures that it shows.
+`page` fills the template `page.html` with any study, and `plots` draws it. A page is one file
+without scripts. `files` and `histories` read and write the files for other programs.
 """

@@ -1,7 +1,9 @@
 """Reads `report.json`, and writes the files of a report."""
 
+import csv
+import io
 import re
-from collections.abc import Sized
+from collections.abc import Iterable, Sequence, Sized
 from pathlib import Path
 from typing import Final
 
@@ -16,16 +18,6 @@ from presence_actors.lab.experiments.results import (
     right_share,
 )
 from presence_actors.runtime.operator_files import plain_pem, read_at_most
-
-__all__ = [
-    "JSON_NAME",
-    "MEGABYTES_MAX",
-    "RUN_AGAIN",
-    "encode_report",
-    "read_report",
-    "require_known",
-    "write_file",
-]
 
 JSON_NAME: Final = "report.json"
 
@@ -47,6 +39,13 @@ def encode_report(report: Report) -> bytes:
     """Return a report as indented JSON, with each list of numbers on one line."""
     indented = msgspec.json.format(msgspec.json.encode(report), indent=2)
     return _NUMBERS.sub(lambda found: b"".join(found[0].split()), indented) + b"\n"
+
+
+def encode_csv(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> bytes:
+    """Return a table in UTF-8. None is an empty cell."""
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows([heads, *rows])
+    return text.getvalue().encode(errors="replace")
 
 
 def read_report(path: Path) -> Report:

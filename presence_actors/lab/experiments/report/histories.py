@@ -10,10 +10,10 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.report.files import (
     MEGABYTES_MAX,
     RUN_AGAIN,
+    encode_csv,
     require_known,
     write_file,
 )
-from presence_actors.lab.experiments.report.tables import encode_csv
 from presence_actors.lab.experiments.report.wording import fault_name, fault_target
 from presence_actors.lab.experiments.results import Recording
 from presence_actors.lab.experiments.schedule import (
@@ -25,8 +25,6 @@ from presence_actors.lab.experiments.schedule import (
     user_name,
 )
 from presence_actors.runtime.operator_files import read_at_most
-
-__all__ = ["read_recording", "remove_recording", "write_recording"]
 
 _COLUMNS: Final = ("system", "seed", "at_s", "event", "site", "user", "device", "status", "why")
 

@@ -1,23 +1,24 @@
 """Puts numbers, findings, faults and parameters into words."""
 
 import math
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
 
 from presence_actors.lab.experiments.definition import CUSTOM, DRAWN, Strategy, Target
+from presence_actors.lab.experiments.report.study import Kind, Study
 from presence_actors.lab.experiments.results import (
     MEASURES,
-    OFFLINE_COUNTS,
     Estimate,
+    Finding,
+    Leave,
     Outcome,
     Report,
     Rule,
     RunResult,
-    Sweep,
     TraceFacts,
+    estimate,
 )
 from presence_actors.lab.experiments.schedule import (
     Form,
@@ -27,113 +28,43 @@ from presence_actors.lab.experiments.schedule import (
     site_name,
 )
 
-__all__ = [
-    "APP_COLUMNS",
-    "APP_TEXT",
-    "CAVEAT",
-    "LIMITS",
-    "MAIN_COLUMNS",
-    "NEED_AGREEMENT",
-    "NOT_RECORDED",
-    "NO_VALUE",
-    "PLACES",
-    "RULE_TITLES",
-    "app_columns",
-    "broken_rules",
-    "code_of",
-    "common_lines",
-    "counted",
-    "differing_parameters",
-    "fault_name",
-    "fault_names",
-    "fault_target",
-    "format_amount",
-    "format_brief",
-    "format_estimate",
-    "format_interval",
-    "format_measure",
-    "format_median",
-    "format_range",
-    "format_rounded",
-    "format_span",
-    "format_total",
-    "labels_of",
-    "layout_text",
-    "leaves_text",
-    "listed",
-    "missing_cell",
-    "outcomes_by_label",
-    "parameters_of",
-    "place_of",
-    "runs_with",
-    "seeds_of",
-    "setting_of",
-    "setup_text",
-    "site_group",
-    "source_of",
-    "spread_text",
-    "sweep_text",
-    "trace_text",
-    "verdict_counts",
-]
-
-
 NO_VALUE: Final = "–"
 #: Stands for a measure that the version of a stored report lacks.
 NOT_RECORDED: Final = "not recorded"
 #: The measures that a run has only if the network healed and the sites agreed.
-NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
+_NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
 
 PLACES: Final = {
     Target.SIM: "in virtual time",
     Target.RAY: "on Ray",
     Target.HOSTS: "in network namespaces of one computer",
 }
-RULE_TITLES: Final = {
+_RULE_TITLES: Final = {
     Rule.FALSE_OFFLINE: "false offlines",
     Rule.GHOST: "ghosts over the limit",
     Rule.LOST_UPDATE: "lost updates",
     Rule.NO_AGREEMENT: "doubt at the end",
 }
 
-#: The `LIMITS` in one line, for the terminal and the plots.
+#: The page's limits in one line.
 CAVEAT: Final = (
     "Rivals in virtual time are models, not products. "
     "Only ours has a verdict: it tests our promise."
 )
-#: Explains the table of what an app lives through.
+#: These two explain the table of what an app lives through.
 APP_TEXT: Final = (
-    "An app at each site acts when a user whom it saw present is certainly offline. The order is "
-    "by wrong actions, and then by the mean wait from a leave to the action. A leave that was "
-    "never reported counts until the user returned or the run ended. Last come those that say too "
-    "little: they report no leave, serve under half of the logins, or are right and certain in "
-    "under a tenth of their answers during the fault."
+    "An app at each site acts when a user whom it saw present is certainly offline. The wait is "
+    "the mean time from a leave to that action. A leave that was never reported counts until the "
+    "user returned or the run ended."
 )
-#: The measures of the plot for an app, and those of its tables.
-MAIN_COLUMNS: Final = ("wrong_actions", "wait_s", "unreported_share", "served_share")
-APP_COLUMNS: Final = (*MAIN_COLUMNS, "unserved_s", "right_share")
-LIMITS: Final = {
-    "Models are not products": "A rival that ran in virtual time is a short model of an idea, and "
-    "the built-in ones come from the same project as the service and the rules. A model takes no "
-    "time to compute, and its frames carry less than ours.",
-    "An adapter is one set-up": "A rival that ran in namespaces is a real system with one recipe "
-    "and one choice of timeouts. Longer timeouts trade wrong actions for a later offline.",
-    "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
-    "service was designed around such marks. An app that ignores the mark shows each marked "
-    "false offline as a real leave.",
-    "Doubt costs no verdict": "A site that doubted every user until the heal would be valid, and "
-    "would show nobody as offline. Its price shows in the share that was right and certain.",
-    "Valid does not mean right": "During a fault, a missed arrival, an outdated status and a "
-    "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
-    "choices, and their defaults suit our settings.",
-    "The judge sees statuses only": "Each site has one watcher, and each user at most two devices. "
-    "There are no rooms or intents. A leave from one of our rooms has no mark.",
-    "A run is a sample": "A verdict holds for these faults, this workload and these seeds. It "
-    "proves nothing about others.",
-}
+ORDER_TEXT: Final = (
+    "The systems of a report are ordered by wrong actions, and then by the wait. Last come those "
+    "that say too little: they report no leave, serve under half of the logins, or are right and "
+    "certain in under a tenth of their answers during the fault."
+)
 
-#: {a measure: the one that stands for it in a report that lacks it}.
-_EARLIER: Final = {"wait_s": "leave_s", "remote_mistake_rate": "mistake_rate"}
+_NAME_MAX: Final = 40
+_SOURCE_LINES_MAX: Final = 4
 _DIGITS: Final = 3
 _SITES_NAMED_MAX: Final = 9
 _RANGE_MIN: Final = 3
@@ -194,17 +125,17 @@ def format_median(key: str, outcome: Outcome) -> str:
     """Format the median of a measure, or say why there is none."""
     if key not in outcome.estimates:
         return NOT_RECORDED
-    if estimate := outcome.estimates[key]:
-        return format_measure(key, estimate.median)
+    if found := outcome.estimates[key]:
+        return format_measure(key, found.median)
     is_healed = bool(outcome.runs[0].agreement_ms)
-    return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
+    return "never agreed" if key in _NEED_AGREEMENT and is_healed else NO_VALUE
 
 
-def format_rounded(key: str, value: float) -> str:
+def _format_rounded(key: str, value: float) -> str:
     """Format a value without its unit, and with a decimal only where that matters."""
     unit = MEASURES[key].unit
     # Rounded, these would claim "never" or "always".
-    is_near_end = 0 < value < 1 or (unit == "%" and 0 < 100 - value < 1)
+    is_near_end = (unit != "s" and 0 < value < 1) or (unit == "%" and 0 < 100 - value < 1)
     if is_near_end:
         return f"{min(max(value, 0.1), 99.9):.1f}".removesuffix(".0")
     is_fine = unit != "%" and value < 10  # noqa: PLR2004 - one digit
@@ -215,15 +146,19 @@ def format_brief(key: str, outcome: Outcome) -> str:
     """Format a rounded median and its interval, as in "12 s (9.5-15)", or say why there is none."""
     if (found := outcome.estimates.get(key)) is None:
         return format_median(key, outcome)
-    median, low, high = (format_rounded(key, one) for one in (found.median, found.low, found.high))
+    median, low, high = (_format_rounded(key, one) for one in (found.median, found.low, found.high))
     return f"{median} {MEASURES[key].unit}".rstrip() + (f" ({low}-{high})" if low != high else "")
 
 
-def app_columns(report: Report, keys: Sequence[str] = APP_COLUMNS) -> list[str]:
-    """Return those keys that a report has. An earlier report may have a similar one."""
-    recorded = report.outcomes[0].estimates
-    chosen = (key if key in recorded else _EARLIER.get(key, key) for key in keys)
-    return [key for key in chosen if key in recorded]
+def titles_of(keys: Iterable[str]) -> list[str]:
+    """Return the title of each measure."""
+    return [MEASURES[key].title for key in keys]
+
+
+def leaves_of_kind(kind: Leave, outcome: Outcome) -> str:
+    """Say how many leaves of one kind all runs had. Return "" if there was none."""
+    count = round(sum(run.measures.get(kind.count_key) or 0 for run in outcome.runs))
+    return counted(count, "leave") if count else ""
 
 
 def leaves_text(report: Report) -> str:
@@ -252,8 +187,8 @@ def format_total(key: str, runs: Sequence[RunResult]) -> str:
 
 def runs_with(key: str, outcome: Outcome) -> str:
     """Say how many runs a median is from. Return "" if it is from all, or if there is none."""
-    estimate, runs = outcome.estimates.get(key), len(outcome.runs)
-    return f"{estimate.runs} of {runs} runs" if estimate and estimate.runs < runs else ""
+    found, runs = outcome.estimates.get(key), len(outcome.runs)
+    return f"{found.runs} of {runs} runs" if found and found.runs < runs else ""
 
 
 def format_span(span_ms: int) -> str:
@@ -277,20 +212,43 @@ def listed(items: Iterable[str]) -> str:
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def broken_rules(runs: Sequence[RunResult]) -> dict[Rule, int]:
-    """Return the violations of each broken rule, summed over some runs."""
-    counts: Counter[Rule] = Counter()
-    for run in runs:
-        for finding in run.findings:
-            counts[finding.rule] += finding.count
-    return {rule: counts[rule] for rule in Rule if rule in counts}
+def shortened(name: str) -> str:
+    """Return the end of a long name, since the paths of reports differ there."""
+    return name if len(name) <= _NAME_MAX else f"…{name[1 - _NAME_MAX :]}"
 
 
-def verdict_counts(runs: Sequence[RunResult]) -> dict[str, str]:
-    """Return {title: total} for a verdict: both kinds of false offline, and other broken rules."""
-    unmarked, marked = (format_total(key, runs) for key in OFFLINE_COUNTS[0])
-    broken = {RULE_TITLES[rule]: f"{count:,}" for rule, count in broken_rules(runs).items()}
-    return {RULE_TITLES[Rule.FALSE_OFFLINE]: unmarked, "plus marked": marked} | broken
+def broken_rules(outcome: Outcome) -> str:
+    """Name the rules that make an outcome invalid. Return "" if it has no such verdict."""
+    findings = (
+        finding for run in outcome.runs for finding in run.findings if outcome.shown_verdict
+    )
+    return ", ".join(dict.fromkeys(_RULE_TITLES[finding.rule] for finding in findings))
+
+
+def causes_of(outcome: Outcome) -> list[tuple[str, str, str]]:
+    """Return (what happened how often, its cause, an example) for each rule and cause."""
+    groups: dict[tuple[str, str], list[tuple[int, Finding]]] = {}
+    for run in outcome.runs:
+        named = [(_RULE_TITLES[finding.rule], finding) for finding in run.findings]
+        named += [("marked false offlines (allowed)", found) for found in run.marked_findings or ()]
+        for name, finding in named:
+            groups.setdefault((name, finding.cause), []).append((run.seed, finding))
+    causes, runs = [], len(outcome.runs)
+    for (name, cause), group in groups.items():
+        (seed, first), total = group[0], sum(finding.count for _, finding in group)
+        count = f"{name.capitalize()}: {total:,}" + f", in {len(group)} of {runs} runs" * (runs > 1)
+        causes.append((count, cause, f"Example from seed {seed}: {first.example}"))
+    return causes
+
+
+def latency_texts(outcome: Outcome, phase: str) -> tuple[str, str]:
+    """Return the range from the median to the 99th percentile, and how many changes were missed."""
+    runs = [run.latency[phase] for run in outcome.runs if phase in run.latency]
+    missed, shown = sum(run.missed for run in runs), sum(run.shown for run in runs)
+    ends = [estimate(run.p50_ms for run in runs), estimate(run.p99_ms for run in runs)]
+    texts = [format_amount(end.median / 1_000, "s") for end in ends if end]
+    misses = f"{missed:,} of {missed + shown:,} missed" if missed else ""
+    return format_range(*texts) if texts else NO_VALUE, misses
 
 
 def labels_of(reports: Sequence[Report]) -> list[str]:
@@ -298,30 +256,6 @@ def labels_of(reports: Sequence[Report]) -> list[str]:
     labels = [one.label for report in reports for one in report.outcomes]
     labels += [one.label for report in reports for one in report.failures]
     return list(dict.fromkeys(labels))
-
-
-def outcomes_by_label(reports: Mapping[str, Report]) -> dict[str, dict[str, Outcome]]:
-    """Return {label: {name of a report: its outcome}}."""
-    found: dict[str, dict[str, Outcome]] = {}
-    for name, report in reports.items():
-        for one in report.outcomes:
-            found.setdefault(one.label, {})[name] = one
-    return found
-
-
-def common_lines(sweep: Sweep) -> list[str]:
-    """Return the lines of faults that a sweep does not change."""
-    first, *others = sweep.reports.values()
-    return [line for line in first.lines if all(line in other.lines for other in others)]
-
-
-def sweep_text(sweep: Sweep) -> str:
-    """Say what the values of a sweep's table are, and how many leaves they are from."""
-    leaves = (
-        f"{format_total('leaves', report.outcomes[0].runs)} at {value}"
-        for value, report in sweep.reports.items()
-    )
-    return f"{spread_text(sweep.reports.values())} Leaves in all runs: {listed(leaves)}."
 
 
 def missing_cell(report: Report, label: str) -> str:
@@ -379,11 +313,6 @@ def fault_name(fault: SiteFault) -> str:
             return fault.kind.replace("-", " ")
 
 
-def fault_names(report: Report) -> list[str]:
-    """Name the different faults of a report, in the order in which they begin."""
-    return list(dict.fromkeys(map(fault_name, report.faults)))
-
-
 def fault_target(fault: SiteFault, sites: int) -> str:
     """Name what a fault affects, as in "a,b ↔ c,d" or "b → a"."""
     if fault.site is not None:
@@ -410,7 +339,7 @@ def site_group(sites: Iterable[int]) -> str:
 
 
 def _faults_text(report: Report) -> str:
-    names, heal_ms = listed(fault_names(report)), report.heal_ms
+    names, heal_ms = listed(dict.fromkeys(map(fault_name, report.faults))), report.heal_ms
     if len(report.faults) == 1:
         span = "good" if heal_ms is None else format_span(heal_ms - report.fault_ms)
         return f"{names} for {span}"
@@ -439,13 +368,6 @@ def _in_words(number: int) -> str:
     return _NUMBERS[number] if number < len(_NUMBERS) else str(number)
 
 
-def seeds_of(reports: Sequence[Report]) -> str:
-    """Name the seeds of some reports, as in "seed 7" or "seeds 7 to 11"."""
-    spans = sorted({(one.experiment.seed, one.experiment.repeat) for one in reports})
-    names = [f"{seed} to {seed + runs - 1}" if runs > 1 else str(seed) for seed, runs in spans]
-    return f"{'seeds' if len(spans) > 1 or spans[0][1] > 1 else 'seed'} {listed(names)}"
-
-
 def place_of(report: Report) -> str:
     """Say where the systems of a report ran."""
     places: dict[Target, list[str]] = {}
@@ -464,17 +386,36 @@ def setup_text(report: Report) -> str:
     return f"The sites are {layout_text(report.layout)}. Ran {place_of(report)}."
 
 
-def setting_of(report: Report) -> list[str]:
-    """Return the facts that a reader needs beside any result of a report."""
+def _facts_of(report: Report) -> list[str]:
     experiment = report.experiment
+    seed, last = experiment.seed, experiment.seed + experiment.repeat - 1
     return [
         layout_text(report.layout),
         counted(experiment.users, "user"),
         _faults_text(report),
         *([f"clock skew of {format_span(experiment.skew_ms)}"] if experiment.skew_ms else []),
         place_of(report),
-        seeds_of([report]),
+        f"seeds {seed} to {last}" if last > seed else f"seed {seed}",
+        code_of(report),
     ]
+
+
+def common_facts(study: Study) -> list[str]:
+    """Return what a reader needs beside any result, as far as it holds for all reports."""
+    first, *others = map(_facts_of, study.reports.values())
+    return [fact for fact in first if all(fact in facts for facts in others)]
+
+
+def title_of(study: Study) -> str:
+    """Return the title of a page."""
+    reports = study.reports.values()
+    topologies = listed(dict.fromkeys(report.experiment.topology for report in reports))
+    return {
+        Kind.EXPERIMENT: f"Experiment: {topologies}",
+        Kind.SWEEP: f"Sweep: {' and '.join(study.heads).lower()}",
+        Kind.COMPARISON: f"Comparison of {len(reports)} reports: {topologies}",
+        Kind.TOPOLOGIES: "Experiments: all topologies",
+    }[study.kind]
 
 
 def code_of(report: Report) -> str:
@@ -483,9 +424,42 @@ def code_of(report: Report) -> str:
     return f"presence-actors {release}" + (f", commit {commit}" if commit else "")
 
 
-def source_of(report: Report) -> str:
-    """Return a line that identifies the experiment and the code behind a plot."""
-    return " · ".join([report.experiment.topology, *setting_of(report), code_of(report)])
+def source_of(study: Study) -> str:
+    """Return a line that identifies the experiments and the code behind a plot."""
+    codes = map(code_of, study.reports.values())
+    lines = study.common_lines[:_SOURCE_LINES_MAX] or [title_of(study)]
+    more = ["…"] * (len(study.common_lines) > _SOURCE_LINES_MAX)
+    return " · ".join(dict.fromkeys(["; ".join(lines + more), *common_facts(study), *codes]))
+
+
+def schedule_of(report: Report) -> dict[str, str]:
+    """Return {subject: sentences} on the faults, the clocks and the workload of a report."""
+    experiment, sites, heal_ms = report.experiment, report.layout.sites, report.heal_ms
+    # Reports before version 5 have no lines.
+    faults = report.lines or [
+        f"{fault_name(fault)}, {fault_target(fault, sites)}, from {format_span(fault.start_ms)} "
+        + (f"to {format_span(fault.end_ms)}" if fault.end_ms else "on")
+        for fault in report.faults
+    ]
+    heal = "the run never heals" if heal_ms is None else f"the heal is at {format_span(heal_ms)}"
+    clocks = (
+        f"{site_name(site)} is {format_span(abs(ms))} {'ahead' if ms > 0 else 'behind'}"
+        if ms
+        else f"{site_name(site)} is exact"
+        for site, ms in enumerate(report.clocks_ms)
+    )
+    actions = ", ".join(f"{verb}: {count:,}" for verb, count in report.actions.items())
+    bulk = experiment.users - experiment.live_users
+    return {
+        "Schedule": "; ".join(faults),
+        "Time": f"The first fault starts at {format_span(report.fault_ms)}, and {heal}. Leaves "
+        f"and logins count until {format_span(experiment.fault_end_ms)}. "
+        f"The run ends at {format_span(report.end_ms)}.",
+        "Clocks": f"Site {listed(clocks)}." if any(report.clocks_ms) else "All are exact.",
+        "Workload": f"{counted(experiment.live_users, 'live user')}. Their actions under seed "
+        f"{experiment.seed}: {actions}."
+        + (f" Loaded in bulk and online throughout: {counted(bulk, 'user')}." if bulk else ""),
+    } | ({"Sessions": trace_text(report.trace, sites)} if report.trace else {})
 
 
 # Parameters.
@@ -545,16 +519,19 @@ def parameters_of(report: Report) -> dict[str, str]:
         _title(name): _text(name, value)
         for name, value in fields.items()
         if applies.get(name, True)
-    } | {_SETTING + name: _text(name, value) for name, value in sorted(experiment.settings.items())}
+    } | {
+        _SETTING + name.removesuffix("_ms"): _text(name, value)
+        for name, value in sorted(experiment.settings.items())
+    }
 
 
-def differing_parameters(reports: Mapping[str, Report]) -> dict[str, list[str]]:
+def differing_parameters(reports: Iterable[Report]) -> dict[str, list[str]]:
     """Return {title: the value in each report} for the parameters and the code that differ."""
     columns = [
         parameters_of(report)
         | {"Release": report.provenance.release, "Commit": report.provenance.commit or "unknown"}
         | {f"SHA-256 of {path}": sha256[:12] for path, sha256 in report.provenance.files.items()}
-        for report in reports.values()
+        for report in reports
     ]
     rows = {
         title: [

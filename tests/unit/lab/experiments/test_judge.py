@@ -9,6 +9,7 @@ from presence_actors.lab.experiments.results import (
     MEASURES,
     OFFLINE_COUNTS,
     Latency,
+    Leave,
     Rule,
     Verdict,
 )
@@ -146,7 +147,8 @@ def test_a_late_report_of_a_real_leave_is_no_false_offline():
     actions = [act(20, Verb.SIGN_OFF, OFFLINE), act(30, Verb.SIGN_IN, ONLINE)]
     at_b = [show(20, B, OFFLINE), show(30, B, ONLINE)]
     run = judged(actions, [*at_b, show(70.1, A, OFFLINE), show(70.2, A, ONLINE)])
-    assert run.verdict is Verdict.VALID
+    # An app still acts on it, although the user is back.
+    assert (run.findings, run.verdict) == ([], Verdict.ACTED_WRONGLY)
 
 
 @pytest.mark.parametrize(
@@ -324,6 +326,25 @@ def test_all_systems_wait_for_the_same_leaves_and_one_never_reported_counts_unti
     assert early.measures["mistake_rate"] == 30
 
 
+def test_the_wait_is_split_by_the_kind_of_leave():
+    leaves = [
+        act(11, Verb.CRASH, OFFLINE),  # With its site, which is lost at 10 s.
+        act(35, Verb.SIGN_IN, ONLINE, site=A),
+        act(36, Verb.SIGN_OFF, OFFLINE, site=A),
+        act(50, Verb.SIGN_IN, ONLINE, site=A),
+        act(60, Verb.CRASH, OFFLINE, site=A),
+    ]
+    shown = [(31, OFFLINE), (35, ONLINE), (38, OFFLINE), (50, ONLINE), (75, OFFLINE)]
+    given = {"faults": ("10s power-off b",), "strategies": ("ours",)}
+    beliefs = [show(at_s, A, status) for at_s, status in shown]
+    measures = judged(leaves, beliefs, topology="custom", given=given).measures
+    assert {kind: (measures[kind.count_key], measures[kind.wait_key]) for kind in Leave} == {
+        Leave.VANISHED: (1, 20),
+        Leave.SIGNED_OFF: (1, 2),
+        Leave.BROKEN: (1, 15),
+    }
+
+
 def test_the_measures_of_a_detector_leave_out_the_users_own_site():
     at_a = [show(12, A, OFFLINE), show(13, A, ONLINE), show(30, A, OFFLINE), show(50, A, ONLINE)]
     at_b = [show(12, B, OFFLINE), show(13, B, ONLINE), show(22, B, OFFLINE), show(50, B, ONLINE)]
@@ -410,6 +431,7 @@ def test_only_a_device_that_the_experiment_held_back_too_long_may_be_offline(
         patience_ms=30_000,
     )
     assert (broken(run), run.measures["wrong_actions"]) == (rules, 1)
+    assert run.verdict is (Verdict.INVALID if rules else Verdict.ACTED_WRONGLY)
 
 
 @pytest.mark.parametrize(("cool_down_ms", "rules"), [(119_000, []), (120_000, [Rule.NO_AGREEMENT])])

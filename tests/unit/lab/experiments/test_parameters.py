@@ -11,8 +11,8 @@ from presence_actors.lab.experiments.command.parameters import (
     experiment_of,
     read_file,
     read_flags,
-    sweep_of,
 )
+from presence_actors.lab.experiments.command.sweeps import sweep_of
 from presence_actors.lab.experiments.definition import Experiment, Strategy, Target
 from presence_actors.lab.experiments.workload import draw_schedule
 from tests.project_files import ROOT
@@ -67,7 +67,7 @@ def test_values_are_read_as_people_write_them(name, texts, value):
         ("actions", "nan", "must be a rate"),
         ("arguments", ["bound"], "must be NAME=VALUE"),
         ("arguments", ["bound=1s, .."], "must be NAME=VALUE"),
-        ("arguments", ["a=1,2", "b=1,2"], "a second list"),
+        ("arguments", ["a=1,2", "b=1,2", "c=1,2"], "a third list"),
         ("seed", "-1", "whole number"),
         ("strategies", ["redis"], "ours-goodbye, gossip, gossip-marked, ttl, lww"),
     ],
@@ -131,6 +131,12 @@ def test_a_file_may_group_and_spell_its_keys_freely(tmp_path, encoding):
         ('faults = "5s loss 0.1, 0.5, 1% a | b"', "line 1: .*give each value its unit"),
         ('topology = "halves"\nusers = "100,200"', "line 2: .*a number or a list"),
         ("[settings]\ngrace_connection = [5, 15]", "line 2: .*needs a unit; write .5s"),
+        ('sets = ["tuned"]', "line 1: each set must be a table"),
+        ('[sets]\nlease = "9s"', "line 2: each set must be a table"),
+        ('[sets.a]\nlease = ["9s", "12s"]', "line 2: .*must have one value"),
+        ("[sets.a]\nusers = 5", "line 2: .*is not a setting"),
+        ('[sets."../a"]', "must be a name"),
+        ('measure = "without services"', "line 1: .*did you mean unserved_s"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_line(tmp_path, text, message):
@@ -148,7 +154,7 @@ def test_the_examples_are_experiments():
     assert len(paths) >= 3
     for fields in map(read_file, paths):
         sweep = sweep_of(fields)
-        for experiment in sweep[1].values() if sweep else [experiment_of(fields)]:
+        for experiment in sweep.experiments.values() if sweep else [experiment_of(fields)]:
             assert draw_schedule(experiment, 0).actions
 
 
@@ -191,13 +197,70 @@ def test_the_examples_are_experiments():
     ],
 )
 def test_a_list_sweeps_a_value_and_one_line_repeats_that(tmp_path, text, name, field, values):
-    swept, experiments = sweep_of(read_file(file_with(tmp_path, text)))
-    assert swept.name == name
-    assert [getattr(one, field) for one in experiments.values()] == values
-    _, _, topology, *words = shlex.split(command_line(next(iter(experiments.values())), swept))
-    flags = {flag[2:]: value for flag, value in zip(words[::2], words[1::2], strict=True)}
-    knobs = [flags.pop("knob")] if "knob" in flags else []
-    assert sweep_of({"topology": topology, **read_flags(flags, knobs)})[1] == experiments
+    sweep = repeated_sweep(tmp_path, text)
+    assert sweep.names == (name,)
+    assert [getattr(one, field) for one in sweep.experiments.values()] == values
+
+
+def repeated_sweep(tmp_path, text):
+    """Return the sweep of a file, if its line gives the same one."""
+    sweep = sweep_of(read_file(file_with(tmp_path, text)))
+    _, _, topology, *words = shlex.split(sweep.command_line(next(iter(sweep.experiments.values()))))
+    pairs = [(flag[2:], value) for flag, value in zip(words[::2], words[1::2], strict=True)]
+    knobs, sets = ([value for flag, value in pairs if flag == name] for name in ("knob", "set"))
+    flags = {flag: value for flag, value in pairs if flag not in ("knob", "set")}
+    again = sweep_of({"topology": topology, **read_flags(flags, knobs, sets)})
+    assert (again.names, again.experiments) == (sweep.names, sweep.experiments)
+    return sweep
+
+
+@pytest.mark.parametrize(
+    ("text", "key", "fields"),
+    [
+        (
+            'topology = "halves"\n[settings]\nlease = ["9s", "20s"]\nheartbeat = ["5s", "15s"]',
+            ("20s", "5s"),
+            {"settings": {"lease_ms": 20_000, "heartbeat_ms": 5_000}},
+        ),
+        (
+            'topology = "halves"\nmoves = ["0%", "5%"]\nfor = ["1m", "2m"]',
+            ("2m", "0%"),
+            {"duration_ms": 120_000, "moves": 0},
+        ),
+        (
+            'faults = "5s cut a for 1s, 2s every 10s, 20s until 1m"',
+            ("2s", "10s"),
+            {"faults": ("5s cut a for 2s every 10s until 1m",)},
+        ),
+        (
+            'topology = "halves"\narguments = ["a=1, 2", "b=3, 4"]',
+            ("2", "3"),
+            {"arguments": ("a=2", "b=3")},
+        ),
+        (
+            'topology = "halves"\nfor = ["1m", "2m"]\n[sets.a]\nlease = "9s"\n[sets.b]',
+            ("2m", "a"),
+            {"duration_ms": 120_000, "settings": {"lease_ms": 9_000}},
+        ),
+    ],
+)
+def test_two_lists_give_each_combination(tmp_path, text, key, fields):
+    experiments = repeated_sweep(tmp_path, text).experiments
+    assert len(experiments) == 4
+    assert {field: getattr(experiments[key], field) for field in fields} == fields
+
+
+def test_each_set_changes_the_common_settings_and_an_empty_one_keeps_them(tmp_path):
+    text = (
+        'topology = "halves"\n[settings]\nlease = "12s"\n'
+        '[sets.Tuned]\nlease = "9s"\nheartbeat = "15s"\n[sets.usual]\n[workload]'
+    )
+    assert {
+        key: one.settings for key, one in repeated_sweep(tmp_path, text).experiments.items()
+    } == {
+        ("Tuned",): {"lease_ms": 9_000, "heartbeat_ms": 15_000},
+        ("usual",): {"lease_ms": 12_000},
+    }
 
 
 def test_the_line_repeats_a_run_with_the_arguments_of_an_adapter():

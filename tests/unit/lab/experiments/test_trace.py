@@ -94,6 +94,13 @@ def test_the_form_of_the_table_changes_nothing(read, content):
     assert played(read(content)) == PLAYED
 
 
+@pytest.mark.parametrize(("name", "encoding"), [("josé", "cp1252"), ("田中", "cp932")])
+@pytest.mark.parametrize("delimiter", ";|")
+def test_no_code_page_swallows_a_separator(read, name, encoding, delimiter):
+    content = PLAIN.replace("zoë", name).replace(",", delimiter).encode(encoding)
+    assert played(read(content)) == PLAYED
+
+
 @pytest.mark.parametrize(
     "spell",
     [

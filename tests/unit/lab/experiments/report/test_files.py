@@ -11,7 +11,7 @@ from presence_actors.lab.experiments.report.files import encode_report, read_rep
 from presence_actors.lab.experiments.report.histories import read_recording
 from presence_actors.lab.experiments.results import REPORT_VERSION, Rule, Verdict
 from presence_actors.lab.experiments.runner import judged_again
-from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, GOLDEN_V4, GOLDEN_V5, GOLDEN_V6
+from tests.reports import GOLDEN, GOLDEN_V2, GOLDEN_V3, GOLDEN_V4, GOLDEN_V5, GOLDEN_V6, GOLDEN_V7
 
 TEXT = (GOLDEN / "report.json").read_bytes()
 
@@ -76,7 +76,9 @@ def test_a_report_of_version_3_opens_for_ever():
     assert keeps(json.loads(encode_report(report)), stored)
 
 
-@pytest.mark.parametrize(("folder", "version"), [(GOLDEN_V4, 4), (GOLDEN_V5, 5), (GOLDEN_V6, 6)])
+@pytest.mark.parametrize(
+    ("folder", "version"), [(GOLDEN_V4, 4), (GOLDEN_V5, 5), (GOLDEN_V6, 6), (GOLDEN_V7, 7)]
+)
 def test_a_report_with_histories_opens_and_is_judged_alike_for_ever(folder, version):
     report = read_report(folder)
     (outcome,) = report.outcomes

@@ -79,17 +79,17 @@ def test_only_the_parameters_that_differ_are_listed():
     other = changed(skew_ms=0, settings={"lease_ms": 20_000})
     other = replace(other, provenance=replace(other.provenance, commit=""))
 
-    assert differing_parameters({"a": REPORT, "b": other}) == {
+    assert differing_parameters([REPORT, other]) == {
         "Clock skew": ["1 s", "0 s"],
         "Commit": [REPORT.provenance.commit, "unknown"],
-        "Setting lease_ms": ["default", "20 s"],
+        "Setting lease": ["default", "20 s"],
     }
 
 
 def test_a_parameter_without_an_effect_is_no_difference():
-    assert not differing_parameters({"a": REPORT, "b": changed(loss=0.5, sites=2)})
+    assert not differing_parameters([REPORT, changed(loss=0.5, sites=2)])
     lossy = changed(topology="lossy", loss=0.5)
-    assert differing_parameters({"a": REPORT, "b": lossy})["Loss"] == ["–", "50 %"]
+    assert differing_parameters([REPORT, lossy])["Loss"] == ["–", "50 %"]
 
 
 def test_no_title_of_a_parameter_is_the_name_of_a_field():
@@ -145,7 +145,7 @@ def test_own_faults_differ_by_their_lines_and_not_by_times_that_they_ignore():
     changes = {"warm_up_ms": 1, "duration_ms": 1, "notice_ms": (20_000, 45_000), "pinned": True}
     experiment = replace(report.experiment, faults=("3s kill a",), second_devices=0, **changes)
 
-    assert differing_parameters({"a": report, "b": replace(report, experiment=experiment)}) == {
+    assert differing_parameters([report, replace(report, experiment=experiment)]) == {
         "Faults": ["3s kill b; 13s restart b; 16s cut a | c for 4s", "3s kill a"],
         "Users with a second device": ["50 %", "0 %"],
         "Time to notice a stopped site": ["1 to 5 s", "20 to 45 s"],
