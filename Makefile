@@ -199,12 +199,8 @@ test-expo: $(STAMP) examples/expo/node_modules  ## bundle the Expo app for Andro
 coverage: $(STAMP)  ## run the quick tests with coverage; fails below the threshold in pyproject.toml
 	@$(MAKE) --no-print-directory test ARGS="--cov $(ARGS)"
 
-sim: $(STAMP)  ## simulate clusters with random faults, then the regression seeds (ARGS="--seeds 200")
+sim: $(STAMP)  ## simulate clusters with random faults (ARGS="--seeds 200")
 	$(BIN)/presence sim --jobs 2 $(ARGS)
-	@$(MAKE) --no-print-directory regressions
-
-regressions: $(STAMP)
-	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from tests/simulation/regressions.txt
 
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
 	$(BIN)/python -m tests.mutants $(ARGS)

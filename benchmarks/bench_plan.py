@@ -31,7 +31,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.replica.gateways.attachments import GatewayStreams
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.lab.bench.figures import Figure
-from presence_actors.lab.bench.meters import commit_of, this_machine
+from presence_actors.lab.bench.meters import this_machine
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.capacity.model import (
     FILE_NAME,
@@ -42,6 +42,7 @@ from presence_actors.lab.capacity.model import (
     Work,
     count_work,
 )
+from presence_actors.lab.commits import commit_of
 
 _ROOT: Final = Path(__file__).parent.parent
 COSTS_FILE: Final = _ROOT / "presence_actors" / "lab" / "capacity" / FILE_NAME

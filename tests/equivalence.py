@@ -23,13 +23,13 @@ from presence_actors.core.gateway.machine import GatewayMachine
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.routes import document
 from presence_actors.lab.sim.cluster.disks import Disks
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import new_run
+from presence_actors.lab.sim.draw import Options
+from presence_actors.lab.sim.seeds import new_run
 from presence_actors.wire.peer import encode_frame
 from tests.reference_sources import commands
 
 #: Seeds take these scenarios in turn.
-SCENARIOS = ("swarm", "permissions", "changes", "promise", *["swarm"] * 5, "permissions")
+SCENARIOS = ("swarm", "permissions", "changes", *["swarm"] * 7)
 
 
 def presence(*words):

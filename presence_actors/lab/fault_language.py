@@ -3,7 +3,8 @@
 A line has a time, a verb, and what the verb applies to. It may end with `for TIME`, and then with
 `every TIME until TIME`. Sites are letters. Links are given as groups of sites: `a | b c` are those
 between the groups, `a -> b c` only those that leave the first, and one group stands against the
-rest. Experiments and the scenario `promise` play such lines; docs/experiments.md has the verbs.
+rest. Experiments and the simulator play such lines. docs/experiments.md has the verbs of both, and
+docs/internals/simulator.md has the rest.
 """
 
 import difflib
@@ -19,8 +20,6 @@ from typing import Final
 from presence_actors.cli.quantities import parse_share, parse_span
 from presence_actors.errors import ConfigError
 
-__all__ = ["NEVER", "BadLine", "Distribution", "Line", "read_lines", "with_compact_amounts"]
-
 NEVER: Final = 1 << 62
 
 _FAULTS_MAX: Final = 100_000
@@ -31,9 +30,19 @@ _LAST_MS: Final = 2 * 86_400_000
 _OF_LINKS: Final = ("cut", "loss", "delay")
 _OF_SITES: Final = ("pause", "kill", "power-off", "cut-gateway", "cut-devices")
 _ENDINGS: Final = ("heal", "resume", "restart")
-_OF_RAY: Final = ("kill-gateway", "kill-worker", "clock", "overload", "join", "drain")
+_OF_RAY: Final = ("kill-gateway", "kill-worker", "clock", "overload", "join", "drain", "upgrade")
+#: What happens to single frames, although TCP rules it out, and what liars send.
+OF_FRAMES: Final = ("corrupt", "duplicate", "reorder")
+_OF_LIARS: Final = ("poison", "garbage")
 #: {verb with an amount: an example}.
-_AMOUNTS: Final = {"loss": "loss 20% a | b", "delay": "delay 200ms a | b", "clock": "clock -5s a"}
+_AMOUNTS: Final = {
+    "loss": "loss 20% a | b",
+    "corrupt": "corrupt 2% a",
+    "duplicate": "duplicate 20% a",
+    "delay": "delay 200ms a | b",
+    "reorder": "reorder 400ms a",
+    "clock": "clock -5s a",
+}
 _LINE: Final = re.compile(
     r"(?:at )?(?P<at>\S+?):? (?P<verb>\S+)"
     r"(?: (?P<amount>[+-]?[\d.]\S*)(?: (?P<drawn>(?!rising|for|every|until)[a-z]{3,}))?)?"
@@ -144,7 +153,11 @@ def with_compact_amounts(line: str) -> str:
     '1h loss 5% d for 1m30s, 2h'
     """
     # In `loss 0.1 d`, the letter is a site.
-    line = re.sub(r"(loss [\d., ]+)|(?<=\d) (?=[hd]\b)", lambda found: found[1] or "", line)
+    line = re.sub(
+        r"((?:loss|corrupt|duplicate) [\d., ]+)|(?<=\d) (?=[hd]\b)",
+        lambda found: found[1] or "",
+        line,
+    )
     line = re.sub(r"(?<=\d) (?=(?:ms|s|min|m)\b|%)", "", line)
     return re.sub(r"(\d(?:s|min|m|h|d)) (?=[\d.]+(?:ms|s|min|m|h)\b)", r"\1", line)
 
@@ -158,7 +171,8 @@ def _read(index: int, text: str, letters: str) -> Line:
     plain = re.sub(r"\b(power|cut|kill)[ _]?(off|gateway|devices|worker)\b", r"\1-\2", plain)
     if (found := _LINE.fullmatch(plain)) is None or not found["at"][0].isdigit():
         raise _refusal(_FORM)
-    verb, verbs = found["verb"], [*_OF_LINKS, *_OF_SITES, *_ENDINGS, *_OF_RAY]
+    verb = found["verb"]
+    verbs = [*_OF_LINKS, *_OF_SITES, *_ENDINGS, *_OF_RAY, *OF_FRAMES, *_OF_LIARS]
     if verb not in verbs:
         close = difflib.get_close_matches(verb, verbs, n=1)
         advice = f"did you mean {close[0]}?" if close else f"choose one of {', '.join(verbs)}"
@@ -193,7 +207,9 @@ def _amount(verb: str, text: str | None) -> float:
         raise _refusal(f"needs its amount after the verb, as in '{_AMOUNTS[verb]}'")
     if verb == "clock":
         return (-1 if text[0] == "-" else 1) * _time("the error", text.lstrip("+-"))
-    return parse_share("the loss", text) if verb == "loss" else _time("the delay", text)
+    if verb in ("delay", "reorder"):
+        return _time("the delay", text)
+    return parse_share("the loss" if verb == "loss" else "the share", text)
 
 
 def _groups(verb: str, text: str, letters: str) -> tuple[list[list[int]], bool]:

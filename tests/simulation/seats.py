@@ -17,7 +17,7 @@ from presence_actors.core.ids import name_of, user_topic, zone_of
 from presence_actors.core.vocabulary import Bye, Set, Unset
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.machines import Machines
-from presence_actors.lab.sim.promise.plans import plan_of
+from presence_actors.lab.sim.plan import plan_of
 from presence_actors.wire.native import encode_client
 
 S = 1_000

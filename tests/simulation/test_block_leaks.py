@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import VersionVector
 from crdt.hlc import pack_stamp
-from presence_actors.config import Knobs
 from presence_actors.core import events
 from presence_actors.core.commands import Hide, Kick, ShareLastSeen
 from presence_actors.core.effects import Answer, Mark
@@ -31,26 +31,15 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 from presence_actors.lab.sim.cluster import network
-from presence_actors.lab.sim.permissions.watchers import TappedWorld
-from presence_actors.lab.sim.plan import RunPlan
+from presence_actors.lab.sim.cluster.machines import Machines
+from presence_actors.lab.sim.plan import plan_of
 
 pytestmark = pytest.mark.simulation
 
 LOBBY, YARD = ROOMS = ["room:lobby", "room:yard"]
 SUB = Sub(topics=ROOMS, users=["ann", "bob"])
 EVE = Identity("default", "eve")
-PLAN = RunPlan(
-    seed=1,
-    zones=["a"],
-    workers=2,
-    gateways=2,
-    shards=1,
-    replicas=2,
-    knobs=Knobs(),
-    span_ms=0,
-    people=[],
-    faults=[],
-)
+PLAN = replace(plan_of(nodes=2), nodes=False, shards=1)
 ANN_DOES = [
     Set(topic=LOBBY, meta={"a": 1}),
     Set(topic=YARD),
@@ -71,7 +60,7 @@ class Scene:
     """Eve and bob are at one gateway and replica, and ann at the other."""
 
     def __init__(self) -> None:
-        self.world = TappedWorld(PLAN)
+        self.world = Machines(PLAN.config())
         #: {interface of eve: all that it has received, and when}.
         self.received: dict[str, list] = defaultdict(list)
         self.world.run(3_000)
@@ -98,7 +87,7 @@ class Scene:
         return send
 
     def member(self, user: str, gateway: str) -> Callable[[object], None]:
-        connection = self.world.new_connection(lambda _: None)
+        connection = self.world.listen(lambda _: None)
         self.submit(events.ClientConnected(connection, Identity("default", user)), gateway)
         send = self.sender(connection, gateway)
         for frame in (Hello(), Set(topic=LOBBY), Sub(topics=ROOMS, counts=True)):
@@ -106,7 +95,7 @@ class Scene:
         return send
 
     def connect(self, name: str, *frames: object) -> int:
-        connection = self.world.new_connection(partial(self.record, name))
+        connection = self.world.listen(partial(self.record, name))
         if name == "stock client":
             self.submit(events.GuestConnected(connection, EVE, "family", "web", "room:other", {}))
         else:
@@ -118,7 +107,7 @@ class Scene:
         return connection
 
     def query(self, name: str, rooms: list[str], users: list[str], **options: object) -> None:
-        request = self.world.new_request(partial(self.record, name))
+        request = self.world.listen(partial(self.record, name))
         self.submit(events.QueryReceived(request, "default", rooms, users, identity=EVE, **options))
 
     def probe(self, *, resumes: bool) -> None:
@@ -153,7 +142,7 @@ def play(*, is_busy: bool) -> Scene:
         world.run(LAG_BRIEF_MS + 10)
     for number, step in enumerate(ANN_DOES):
         if isinstance(step, Kick | ShareLastSeen):
-            request = world.new_request(lambda _: None)
+            request = world.listen(lambda _: None)
             if is_busy:
                 scene.submit(events.ActRequested(request, "default", step), "a/g1")
         elif is_busy:

@@ -11,8 +11,8 @@ from presence_actors.core.session.interface import UpdateHappened
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.draw import Options
+from presence_actors.lab.sim.seeds import run_seed
 from presence_actors.lab.sim.shape import SimConfig
 from presence_actors.lab.sim.verdict import Outcome
 from tests.long_runs import seeds, variants
@@ -334,12 +334,12 @@ def test_webhooks_report_what_happens_during_a_move_and_nothing_else() -> None:
     assert sorted(set(notices)) == [(user, "offline") for user in PRESENT[:3]]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(26, 91))
 def test_random_changes_with_faults_keep_the_invariants(seed: int) -> None:
     verdict = run_seed(seed, Options(scenario="changes"))
     assert verdict.outcome is Outcome.VALID, verdict.violation
-    assert verdict.looked["changes"]
+    assert verdict.faults["upgrade"]
 
 
 @pytest.mark.slow

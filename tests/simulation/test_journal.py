@@ -5,20 +5,20 @@ from pathlib import Path
 import pytest
 
 from presence_actors.errors import UsageError
+from presence_actors.lab.sim.draw import Options
 from presence_actors.lab.sim.journal import Journal
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.seeds import run_seed
 from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-OPTIONS = Options(span_ms=90_000)
+OPTIONS = Options("calm", people=1)
 
 
 @pytest.fixture(scope="module")
 def verdicts() -> list[Verdict]:
     """Return the verdict of a real run, and a verdict with a violation."""
-    violation = Violation(invariant="I7", at_ms=5, what=["a user is missing", "for long"])
+    violation = Violation(invariant="stale", at_ms=5, what=["a user is missing", "for long"])
     found = run_seed(3, OPTIONS)
     broken = Verdict(
         seed=4,
@@ -26,17 +26,14 @@ def verdicts() -> list[Verdict]:
         violation=violation,
         virtual_ms=5,
         faults={"cut": 1},
-        planned=2,
-        cells=[("partition", "I7-9")],
         trace_hash="ab",
-        looked={"I7": 1},
-        operations={},
+        looked={"stale": 1},
     )
     return [found, broken]
 
 
 def test_a_journal_returns_the_added_verdicts(tmp_path: Path, verdicts: list[Verdict]) -> None:
-    """All fields survive, including latencies. A partly written line is dropped."""
+    """All fields survive. A partly written line is dropped."""
     path = tmp_path / "seeds"
     for verdict in verdicts:
         Journal(path, OPTIONS).add(verdict)
@@ -67,7 +64,7 @@ def test_verdicts_of_other_code_or_options_do_not_count(
 def test_a_journal_of_another_format_is_refused_by_its_version(tmp_path: Path) -> None:
     path = tmp_path / "seeds"
     Journal(path, OPTIONS)
-    assert path.read_text(encoding="utf-8").startswith('{"version":4,')
+    assert path.read_text(encoding="utf-8").startswith('{"version":5,')
     for head, version in (('{"code":"a","options":{}}', 1), ('{"version":3,"code":"a"}', 3)):
         path.write_text(f"{head}\n", encoding="utf-8")
         with pytest.raises(UsageError, match=f"has format {version}, and this release reads"):

@@ -17,8 +17,8 @@ from presence_actors.core.online import OnlinePage, Sources, Walk
 from presence_actors.core.shared.placement import placed_on, shard_of
 from presence_actors.core.vocabulary import Bye, Quality, Set
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.plan import ROOMS
 from presence_actors.lab.sim.promise.judge import STATUS, Look, Record
-from presence_actors.lab.sim.promise.plans import ROOMS
 from presence_actors.lab.sim.promise.workload import Native, Stream
 from tests.simulation.seats import letters
 from tests.simulation.test_lost_machines import webhooks

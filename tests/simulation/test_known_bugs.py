@@ -38,8 +38,7 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.lab.sim.cluster.network import Clog, TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.nemesis import Nemesis
-from presence_actors.lab.sim.plan import FaultKind, PlannedFault
+from presence_actors.lab.sim.forgeries import send_poison
 from presence_actors.lab.sim.shape import SimConfig
 from tests.long_runs import variants
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
@@ -168,7 +167,7 @@ def test_a_user_of_dead_servers_leaves_once() -> None:
 
 @pytest.mark.slow
 def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
-    """The tombstone has a later stamp than the resumed entry, but a lower resume number (I9).
+    """The tombstone has a later stamp than the resumed entry, but a lower resume number.
 
     ```
     g0/w0  alice  X drop ----- grace is over: timeout ---- (heal)  is there again
@@ -385,8 +384,8 @@ def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
     assert agree(world)
 
 
-@pytest.mark.parametrize("ahead_ms", [KNOBS.drift_ms_max + 50, 3_600_000, 315_360_000_000, -1])
-def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms: int) -> None:
+@pytest.mark.parametrize("ahead_ms", [KNOBS.drift_ms_max + 50, 3_600_000, 315_360_000_000, None])
+def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms) -> None:
     """Replicas refuse an entry from the future, although its epoch would supersede all.
 
     Known bug: a stamp from the future won forever.
@@ -399,14 +398,9 @@ def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms: int) 
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [1])
     alice = arrive(world, "alice", [0], "room:a")
-    nemesis = Nemesis(world, lambda _: None)
-    poison = PlannedFault(
-        kind=FaultKind.POISON, at_ms=0, span_ms=1, pairs=[(W[0], W[1])], amount=ahead_ms
-    )
     before = world.worker(1).inspect().replicas[0].deltas_refused
-    nemesis.schedule([poison])
+    send_poison(world, W[0], W[1], ahead_ms)
     world.run(300)
-    assert nemesis.injected[0].took_effect
     assert world.worker(1).inspect().replicas[0].deltas_refused > before
     for index, replica in enumerate(replicas(world)):
         assert [row.key[1] for row in live_rows(world, index, "room:a")] == ["alice"]

@@ -4,8 +4,8 @@ import pytest
 
 from crdt.table import entries
 from presence_actors.core.replica.peers import repair
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.draw import Options
+from presence_actors.lab.sim.seeds import run_seed
 from tests.long_runs import seeds
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -36,8 +36,8 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
     w0 --hash and key--> w1
     ```
     """
-    verdict = run_seed(seed, Options(pulse=False))
-    assert verdict.violation is None, f"presence sim --no-pulse --seed {seed}: {verdict.violation}"
+    verdict = run_seed(seed, Options())
+    assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"
 
 
 @pytest.mark.long
@@ -45,5 +45,5 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
 @pytest.mark.parametrize("seed", seeds(3, fresh=1))
 def test_invariants_hold_with_omitted_keys(seed: int) -> None:
     """A key may have arrived in a list. A replica that lacks a key requests it."""
-    verdict = run_seed(seed, Options(pulse=False))
-    assert verdict.violation is None, f"presence sim --no-pulse --seed {seed}: {verdict.violation}"
+    verdict = run_seed(seed, Options())
+    assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"

@@ -5,8 +5,8 @@ import pytest
 from presence_actors.core.gateway.upstream import shard
 from presence_actors.core.replica.gateways import attachments
 from presence_actors.core.vocabulary import Sub, Unset
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.draw import Options
+from presence_actors.lab.sim.seeds import run_seed
 from tests.long_runs import seeds
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
@@ -83,5 +83,5 @@ def test_the_first_parts_of_an_unsynced_replica_show_nobody_as_offline() -> None
 @pytest.mark.parametrize("seed", seeds(0, fresh=2))
 def test_invariants_hold_when_everything_is_sent_in_parts(seed: int) -> None:
     """Faults can strike between any two parts."""
-    verdict = run_seed(seed, Options(people=12))
+    verdict = run_seed(seed, Options())
     assert verdict.violation is None, verdict.violation

@@ -10,13 +10,13 @@ from presence_actors.core.session.interface import ViewHappened, WelcomeHappened
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
 from presence_actors.lab.sim.cluster.disks import as_strays
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.world import Client, World
-from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.plan import plan_of
+from presence_actors.lab.sim.plan_file import read_plan
 from presence_actors.lab.sim.promise.judge import Interface, Look, look_of
-from presence_actors.lab.sim.promise.plans import PROMISE, plan_of, read_plan, world_of
-from presence_actors.lab.sim.promise.scenario import Promise
-from presence_actors.lab.sim.run import Run, run_seed
-from tests.long_runs import long_cases, seeds
+from presence_actors.lab.sim.scenario import Scenario
+from tests.long_runs import long_cases
 from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, in_room, joins, leaves, status_frames, statuses, watch
 
@@ -167,7 +167,7 @@ def test_evidence_of_a_death_ends_the_doubt_after_lease_and_grace(evidence: str)
 def test_a_node_that_ray_replaces_behind_a_cut_stays_in_doubt_and_its_block_arrives() -> None:
     """The block is in force within 10 s after Ray has the machine again."""
     log = []
-    world = world_of(plan_of(0, nodes=2), log.append)
+    world = Machines.of(plan_of(0, nodes=2), log.append)
     world.run(3_000)
     clients, alice = sign_in(world, [1]), watcher(world, 0)
     old, answers = world.processes["a/g1"], world.acted
@@ -324,16 +324,9 @@ IN_THE_GATE = (
 )
 def test_the_judge_finds_no_breach(name: str) -> None:
     """Guarantee G1."""
-    verdict = Run(Promise(read_plan(SCHEDULES[name].read_text()))).execute()
+    verdict = Scenario(read_plan(SCHEDULES[name].read_text())).execute()
     assert verdict.violation is None
-    assert {case.split(", ")[1] for case in verdict.looked} == {*Interface}
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(0, fresh=10))
-def test_the_promise_holds_in_drawn_plans(seed: int) -> None:
-    """Guarantee G1."""
-    assert run_seed(seed, Options(PROMISE)).violation is None
+    assert {case.rpartition(", ")[2] for case in verdict.looked} >= {*Interface}
 
 
 @pytest.mark.slow

@@ -11,10 +11,9 @@ from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX
 from presence_actors.core.messages import Beat, BeatAck
 from presence_actors.core.vocabulary import Intent, Ok, Set, Sub, UserStatus
 from presence_actors.lab.sim.cluster.world import Client, World
-from presence_actors.lab.sim.plan_generator import Options, draw_plan
-from presence_actors.lab.sim.promise.plans import read_plan
-from presence_actors.lab.sim.promise.scenario import Promise
-from presence_actors.lab.sim.run import Run
+from presence_actors.lab.sim.draw import Options, draw_plan
+from presence_actors.lab.sim.plan_file import read_plan
+from presence_actors.lab.sim.scenario import Scenario
 from tests.long_runs import long_cases
 from tests.project_files import ROOT
 from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, statuses, watch
@@ -186,12 +185,12 @@ def test_the_pulse_comes_and_goes_with_the_seventeenth_node_and_nobody_notices()
     assert set(statuses(watcher, "ann")) == {"away", "online"}
 
 
-def test_half_of_the_seeds_have_a_pulse_and_are_otherwise_the_same() -> None:
-    plans = [draw_plan(seed) for seed in range(8)]
-    assert [bool(plan.knobs.pulse_ms) for plan in plans] == 4 * [False] + 4 * [True]
-    without = replace(plans[5], knobs=replace(plans[5].knobs, pulse_ms=0))
-    assert without == draw_plan(5, Options(pulse=False))
-    assert not draw_plan(5, Options(scenario="still")).knobs.pulse_ms
+def test_a_pulse_changes_nothing_else_of_a_plan() -> None:
+    plan = draw_plan(5, Options(pulse=True))
+    assert plan.knobs.pulse_ms
+    assert replace(plan, knobs=replace(plan.knobs, pulse_ms=0)) == draw_plan(
+        5, Options(pulse=False)
+    )
 
 
 @pytest.mark.slow
@@ -199,4 +198,4 @@ def test_half_of_the_seeds_have_a_pulse_and_are_otherwise_the_same() -> None:
 def test_the_promise_holds_at_the_longest_pulse(name: str) -> None:
     plan = read_plan((ROOT / f"tests/simulation/schedules/{name}.toml").read_text())
     plan = replace(plan, knobs=replace(plan.knobs, pulse_ms=PULSE_MS))
-    assert Run(Promise(plan)).execute().violation is None
+    assert Scenario(plan).execute().violation is None

@@ -10,7 +10,8 @@ from presence_actors.core.contract import DeadlineReached
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Set
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.promise.plans import plan_of, world_of
+from presence_actors.lab.sim.cluster.machines import Machines
+from presence_actors.lab.sim.plan import plan_of
 from tests.long_runs import long_cases
 from tests.simulation.steering import ROOM, in_room, status_frames
 from tests.simulation.test_lost_machines import LOSSES, webhooks
@@ -22,7 +23,7 @@ STAYS, VANISHES = USERS[:2]
 
 
 def quick_machines(count=3):
-    world = world_of(replace(plan_of(nodes=count), knobs=Knobs.quick()))
+    world = Machines.of(replace(plan_of(nodes=count), knobs=Knobs.quick()))
     hooks = webhooks(world)
     world.run(6_000)
     return world, hooks

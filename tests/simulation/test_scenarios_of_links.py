@@ -12,9 +12,7 @@ from presence_actors.core.session.interface import (
     UpdateHappened,
 )
 from presence_actors.core.vocabulary import Bye, Ok, Patch, Set, UserStatus
-from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.nemesis import Injected, Nemesis
-from presence_actors.lab.sim.plan import FaultKind, PlannedFault
+from presence_actors.lab.sim.cluster.network import Clog, Disturbed, Faults, Throttle
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 from tests.simulation.steering import (
     ROOM,
@@ -35,13 +33,9 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def start_fault(world: World, fault: PlannedFault) -> Injected:
-    """Start a fault immediately. It ends after its span."""
-    nemesis = Nemesis(world, lambda _: None)
-    nemesis.schedule([fault])
-    world.run(1)
-    (injected,) = nemesis.injected
-    return injected
+def drop_all(world):
+    for client in world.clients:
+        world.drop(client)
 
 
 @pytest.mark.slow
@@ -57,16 +51,14 @@ def test_a_flapping_link_ends_no_session_and_duplicates_no_change(period: int) -
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [1], users=["alice"])
     alice = arrive(world, "alice", [0])
-    pairs = [(one, other) for one in (W[0], G[0]) for other in (W[1], G[1])]
-    pairs += [(other, one) for one, other in pairs]
-    injected = start_fault(
-        world, PlannedFault(kind=FaultKind.FLAP, at_ms=0, span_ms=8_000, pairs=pairs, amount=period)
-    )
+    for at_ms in range(0, 8_000, period):
+        world.after(at_ms, lambda: world.cut([W[0], G[0]], [W[1], G[1]]))
+        world.after(at_ms + period // 2, world.heal)
+    world.after(8_000, lambda: world.relink(*world.processes))
     for number in range(16):
         alice.ask(Patch(topic=ROOM, meta={"n": number}))
         world.run(500)
     world.run(2_000)
-    assert injected.took_effect
     assert leaves(watcher) == []
     assert joins(watcher) == ["alice"]
     (entry,) = watcher.machine.entries(ROOM).values()
@@ -77,17 +69,16 @@ def test_a_flapping_link_ends_no_session_and_duplicates_no_change(period: int) -
 
 
 SLOW = [
-    pytest.param(FaultKind.DELAY, 200, id="late"),
-    pytest.param(FaultKind.DELAY, 1_500, id="later than silence"),
-    pytest.param(FaultKind.RATE, 20_000, id="narrow"),
-    pytest.param(FaultKind.CLOG, 0, id="clogged"),
-    pytest.param(FaultKind.SWIZZLE, 0, id="clogged and released in another order"),
+    pytest.param(Disturbed(Faults(delay=1.0, delay_ms=200)), id="late"),
+    pytest.param(Disturbed(Faults(delay=1.0, delay_ms=1_500)), id="later than silence"),
+    pytest.param(Throttle(20_000), id="narrow"),
+    pytest.param(Clog(), id="clogged"),
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "amount"), SLOW)
-def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
+@pytest.mark.parametrize("impairment", SLOW)
+def test_slow_links_only_delay_changes(impairment) -> None:
     """A replica's links deliver everything late. No false leave occurs, and all changes arrive.
 
     ```
@@ -99,15 +90,18 @@ def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
     watcher = watch(world, [1], users=["alice", "bob"])
     alice = arrive(world, "alice", [0])
     bob = arrive(world, "bob", [0])
-    injected = start_fault(
-        world, PlannedFault(kind=kind, at_ms=0, span_ms=3_000, where=[W[0]], amount=amount)
-    )
+    pairs = [(W[0], other) for other in world.processes if other != W[0]]
+    world.network.impair(impairment, [*pairs, *(pair[::-1] for pair in pairs)])
     for number in range(5):
         alice.ask(Patch(topic=ROOM, meta={"n": number}))
         world.run(500)
     bob.ask(Bye())
+    world.run(500)
+    world.heal()
+    for arrive_late in [*getattr(impairment, "held", ())]:
+        world.after(1, arrive_late)
     world.run(ALL_OVER_MS)
-    assert injected.took_effect
+    assert impairment.hits
     assert leaves(watcher) == [("bob", "left")]
     assert in_room(watcher) == ["alice"]
     (entry,) = watcher.machine.entries(ROOM).values()
@@ -129,11 +123,8 @@ def test_a_reconnect_storm_causes_no_event() -> None:
     people = [arrive(world, f"user{number}", [number % 2, 1 - number % 2]) for number in range(40)]
     told = len(watcher.told)
     assert len(in_room(watcher)) == 40
-    injected = start_fault(
-        world, PlannedFault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]])
-    )
+    drop_all(world)
     world.run(ALL_OVER_MS)
-    assert injected.hits == 41
     changes = (JoinHappened, LeaveHappened, UpdateHappened, StatusHappened)
     assert [event for _, event in watcher.told[told:] if isinstance(event, changes)] == []
     assert all(client.machine.inspect().pending == 0 for client in people)
@@ -157,7 +148,7 @@ def test_a_reconnect_storm_during_a_heal_causes_no_event() -> None:
         arrive(world, f"user{number}", [number % 2, 1 - number % 2])
     world.run(2_000)
     world.heal()
-    start_fault(world, PlannedFault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
+    drop_all(world)
     world.run(ALL_OVER_MS)
     for watcher in watchers:
         assert len(in_room(watcher)) == 20

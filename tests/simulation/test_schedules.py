@@ -1,4 +1,4 @@
-"""The promise's plans as files: what a seed draws, what a failure prints, and what replays it."""
+"""Plans as files: what a seed draws, what a failure prints, and what replays it."""
 
 from pathlib import Path
 
@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from presence_actors.core.gateway.topics import statuses
 from presence_actors.lab.experiments.report.files import read_report
-from presence_actors.lab.sim.promise.draw import draw_promise
-from presence_actors.lab.sim.promise.plans import read_plan, text_of
+from presence_actors.lab.sim.draw import draw_plan
+from presence_actors.lab.sim.plan_file import read_plan, text_of
 from tests.command_line import run_here
 from tests.project_files import ROOT
 
@@ -23,12 +23,8 @@ def _in_a_folder(tmp_path, monkeypatch):
 
 
 def test_a_drawn_plan_is_the_same_after_it_has_been_a_file():
-    plans = [draw_promise(seed) for seed in range(150)]
+    plans = [draw_plan(seed) for seed in range(150)]
     assert [read_plan(text_of(plan)) for plan in plans] == plans
-    assert {line.verb for plan in plans for line in plan.schedule} == {
-        *("cut", "delay", "loss", "pause", "kill", "kill-gateway", "kill-worker", "power-off"),
-        *("clock", "overload", "join", "drain"),
-    }
     fewer = replace(plans[0], people=plans[0].people[:3])
     assert read_plan(text_of(fewer)) == fewer
 
@@ -68,6 +64,10 @@ def test_the_file_of_a_plan_is_also_an_experiment():
     [
         ('faults = ["25s cut a"]', "needs a 'for'"),
         ('faults = ["25s cut d for 5s"]', "only 3 sites"),
+        ('faults = ["25s heal"]', "ends no fault here"),
+        ('faults = ["25s corrupt a for 5s"]', "as in 'corrupt 2% a'"),
+        ('faults = ["25s cut-gateway a for 5s"]', "apart = true"),
+        ('faults = ["25s clock +5s a for 5s"]\n[promise]\nguests = 2', "rules out guests"),
         ('faults = ["25s drain b for 5s"]', "needs a pool"),
         ('faults = ["25s delay 9ms uniform a for 5s"]', "fixed or rising"),
         ("faults = []\nsites = 3\nzones = 2", "must divide"),

@@ -15,8 +15,8 @@ from presence_actors.core.vocabulary import Bye, Identity, Intent, Set
 from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.network import Faults
 from presence_actors.lab.sim.cluster.world import World
+from presence_actors.lab.sim.plan import plan_of
 from presence_actors.lab.sim.promise.judge import Look
-from presence_actors.lab.sim.promise.plans import plan_of, world_of
 from tests.long_runs import long_cases, variants
 from tests.simulation.seats import letters
 from tests.simulation.short_knobs import HORIZON_KNOBS, RETENTION_MS
@@ -39,7 +39,7 @@ def machines(
 ) -> Machines:
     """Return machines under Ray."""
     shape = {"replicas": replicas, "nodes": nodes, "pool": pool, "knobs": Knobs(**knobs)}
-    world = world_of(replace(plan_of(zones=len(zones), nodes=count), **shape))
+    world = Machines.of(replace(plan_of(zones=len(zones), nodes=count), **shape))
     world.run(6_000)
     return world
 

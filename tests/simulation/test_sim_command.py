@@ -11,11 +11,12 @@ import pytest
 from typer.testing import CliRunner
 
 from presence_actors.cli.commands import app
+from presence_actors.lab.commits import commit_of
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.command import Summary, replay_command
-from presence_actors.lab.sim.nemesis import Injected
+from presence_actors.lab.sim.draw import Options
 from presence_actors.lab.sim.plan import PLAN_VERSION
-from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.scenario import Scenario
 from tests.command_line import run_here
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -36,17 +37,17 @@ def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]
 
 
 def test_a_seed_gives_one_trace_in_every_process() -> None:
-    """I22: the time line and the hash of all frames do not depend on `PYTHONHASHSEED`.
+    """The time line and the hash of all frames do not depend on `PYTHONHASHSEED`.
 
     Invariant A17.
     """
     first, second = (
-        sim("--seed", "2", "--for", "120s", "--trace", hash_seed=number) for number in (1, 2)
+        sim("--seed", "15", "--people", "6", "--trace", hash_seed=number) for number in (1, 2)
     )
     assert first.returncode == 0, first.stdout + first.stderr
     assert first.stdout == second.stdout
     assert "time line" in first.stdout
-    assert "cells reached; trace " in first.stdout
+    assert "took effect; trace " in first.stdout
 
 
 @pytest.mark.long
@@ -60,36 +61,25 @@ def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
     assert written["seeds"] == 3
     assert written["failures"] == []
     assert written["unknown"] == 0
-    assert written["virtual_hours"] == 0.1
     assert "cut" in written["faults"]
-    assert set(written["faults"]) <= {"cut", "staged-heal"}
-    assert "partition" in written["cells"]
-    assert written["plan_version"] == PLAN_VERSION
-    assert done.stdout.startswith("3 seeds, 0 failures, 0 unknown, 0.1 virtual hours")
-    assert [run["seed"] for run in written["runs"]] == [0, 1, 2]
-    assert {run["outcome"] for run in written["runs"]} == {"valid"}
-    for told in (written, *written["runs"]):
-        calm = told["operations"]["operations"]["calm"]
-        assert calm["asked"] == calm["answered"] > 10
-        assert 0 < calm["p50_ms"] <= calm["p99_ms"] <= calm["p99.9_ms"]
-    asked = [run["operations"]["operations"]["calm"]["asked"] for run in written["runs"]]
-    assert sum(asked) == written["operations"]["operations"]["calm"]["asked"]
-    assert f"operations, calm: {sum(asked):,} of {sum(asked):,} answered, p50 " in done.stdout
+    assert written["checks"]["false offline, native"] > 0
+    assert (written["plan_version"], written["commit"]) == (PLAN_VERSION, commit_of(ROOT))
+    assert done.stdout.startswith("3 seeds, 0 failures, 0 unknown, ")
+    assert "false offline" not in done.stdout
+    assert [(run["seed"], run["outcome"]) for run in written["runs"]] == [
+        (seed, "valid") for seed in range(3)
+    ]
 
 
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
         (["--scenario", "earthquake"], "unknown scenario 'earthquake'"),
-        (["--scenario", "partition", "--topology", "islands(40)"], "40 groups"),
+        (["--scenario", "partition", "--topology", "islands(40)"], "to islands(8)"),
         (["--topology", "islands(\u00b2)"], "islands"),
         (["--scenario", "lossy", "--topology", "bridge"], "'lossy' cuts no links"),
         (["--topology", "star"], "unknown topology 'star'"),
-        (["--topology", "islands(5)", "--hosts", "4"], "5 groups, and there are 4 hosts"),
-        (["--topology", "islands(5)", "--seeds", "4", "--jobs", "2"], "5 groups, and there are"),
-        (["--topology", "islands(5)", "--seeds", "40"], "5 groups, and there are 4 hosts"),
-        (["--hosts", "1"], "--hosts 1: each zone needs a worker and a gateway"),
-        (["--nodes", "--gateways", "3"], "--nodes with --gateways"),
+        (["--scenario", "starts", "--people", "3"], "draws its own cluster"),
         (["--for", "soon"], "--for"),
         (["--for", "60s"], "--for = '60s': must be at least 90s"),
         (["--faults", "one"], "--faults"),
@@ -108,16 +98,16 @@ def test_invalid_options_are_refused_in_one_line(arguments: list[str], words: st
     assert words in line
 
 
-def test_the_replay_line_names_the_form() -> None:
-    assert replay_command(1, Options()) == "presence sim --seed 1 --nodes"
-    assert replay_command(2, Options()) == "presence sim --seed 2 --apart"
-    assert replay_command(1, Options(nodes=False)) == "presence sim --seed 1 --apart"
-    assert replay_command(1, Options(gateways=3)) == "presence sim --seed 1 --apart --gateways 3"
+def test_the_replay_line_has_the_options_that_were_given() -> None:
+    assert replay_command(1, Options()) == "presence sim --seed 1"
+    assert replay_command(1, Options("partition", "islands(3)", faults=(), nodes=False)) == (
+        "presence sim --seed 1 --scenario partition --topology 'islands(3)' --faults '' --apart"
+    )
 
 
 def test_the_results_are_printed_even_if_the_file_cannot_be_written() -> None:
     """The disk is full at the end. The exit status differs from that of a violation."""
-    done = sim("--seeds", "1", "--for", "90s", "--json", "/dev/full")
+    done = sim("--seeds", "1", "--scenario", "calm", "--people", "1", "--json", "/dev/full")
     assert done.returncode == 2
     assert done.stdout.startswith("1 seeds, 0 failures")
     last = done.stderr.splitlines()[-1]
@@ -138,7 +128,7 @@ def test_a_file_of_seeds_with_a_bad_line_is_refused_by_its_line(tmp_path: Path, 
 
 @pytest.mark.long
 def test_runs_without_an_effective_fault_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Injected, "took_effect", False)
+    monkeypatch.setattr(Scenario, "effects", lambda _: [])
     done = run_here("sim", "--scenario", "lossy", "--seeds", "1", "--for", "90s")
     assert done.returncode == 1
     assert done.stdout.startswith("1 seeds, 0 failures, 1 unknown")
@@ -149,9 +139,8 @@ def test_progress_fits_into_a_narrow_terminal() -> None:
     """The totals of 10,000 seeds fit next to the bar, the count and the speed."""
     summary = Summary(seeds=10_000, virtual_ms=833 * 3_600_000)
     summary.faults["cut"] = 250_000
-    summary.cells.update((f"row {number}", "I1") for number in range(112))
     words = f"{'━' * 8} 10000/10000 12.5 seeds/s, {summary.brief}"
-    assert summary.brief == "0 failed, 833 h, 250000 faults, 112 cells"
+    assert summary.brief == "0 failed, 833 h, 250000 faults"
     assert len(words) <= 80
 
 

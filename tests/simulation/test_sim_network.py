@@ -7,7 +7,7 @@ import pytest
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Beat
-from presence_actors.errors import RemoteProtocolError, UsageError
+from presence_actors.errors import RemoteProtocolError
 from presence_actors.lab.sim.cluster.network import (
     Clog,
     Cut,
@@ -18,11 +18,8 @@ from presence_actors.lab.sim.cluster.network import (
     Throttle,
 )
 from presence_actors.lab.sim.cluster.process import WallClocks
-from presence_actors.lab.sim.partitions import TOPOLOGIES, cut_pairs
 
 A, B, C = NodeName("a/w0"), NodeName("a/w1"), NodeName("a/g0")
-HOSTS = [A, B, NodeName("a/w2"), C, NodeName("a/g1")]
-ZONES = [*HOSTS, NodeName("b/w0"), NodeName("b/g0")]
 NOW = Instant(1_000)
 MESSAGES = [Beat(1, [ShardId(shard) for shard in range(16)], NOW)]
 
@@ -141,47 +138,6 @@ def test_a_damaged_frame_is_refused_by_the_decoder(network: Network, frame: Fram
     assert damage.hits == 200
     assert refused >= 198
     assert network.read(B, A, frame) == MESSAGES
-
-
-@pytest.mark.parametrize("topology", [*TOPOLOGIES, "islands(3)"])
-def test_each_topology_blocks_some_pairs_of_distinct_hosts(topology: str) -> None:
-    """This holds for every draw. Only `islands` blocks all pairs."""
-    for seed in range(20):
-        pairs = cut_pairs(topology, ZONES, Random(seed))
-        assert pairs
-        assert len(set(pairs)) == len(pairs)
-        assert all(one != other for one, other in pairs)
-        all_pairs = len(ZONES) * (len(ZONES) - 1)
-        assert (len(pairs) < all_pairs) == (topology != "islands")
-
-
-def test_a_bridge_leaves_a_path_through_one_host() -> None:
-    """The two halves share exactly one host."""
-    pairs = cut_pairs("bridge", HOSTS, Random(1))
-    touched = {name for pair in pairs for name in pair}
-    assert len(touched) == len(HOSTS) - 1
-
-
-def test_a_one_way_partition_leaves_the_reverse_direction_open() -> None:
-    """A host that cannot send can still receive."""
-    pairs = cut_pairs("one-way", HOSTS, Random(1))
-    assert all((other, one) not in pairs for one, other in pairs)
-
-
-@pytest.mark.parametrize(
-    ("topology", "words"),
-    [
-        ("star", "unknown topology 'star'"),
-        ("halves(2)", "unknown topology"),
-        ("islands(1)", "at least two groups"),
-        ("islands(9)", "9 groups, and there are 5 hosts"),
-        ("zone-cut", "needs two zones"),
-    ],
-)
-def test_an_impossible_topology_is_refused_with_a_reason(topology: str, words: str) -> None:
-    """The error names the topology and the reason."""
-    with pytest.raises(UsageError, match=words.replace("(", r"\(")):
-        cut_pairs(topology, HOSTS, Random(1))
 
 
 def test_a_clock_may_be_ahead_and_go_too_fast() -> None:

@@ -11,10 +11,9 @@ from presence_actors.core.replica.roll import Roll
 from presence_actors.core.vocabulary import Intent
 from presence_actors.lab.sim.cluster.disks import Disks
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan import is_gateway
-from presence_actors.lab.sim.plan_generator import Options
-from presence_actors.lab.sim.promise.plans import plan_of
-from presence_actors.lab.sim.run import run_seed
+from presence_actors.lab.sim.draw import Options
+from presence_actors.lab.sim.plan import is_gateway, plan_of
+from presence_actors.lab.sim.seeds import run_seed
 from presence_actors.lab.sim.starts import STARTS, Restartable
 from tests.simulation.steering import watch
 

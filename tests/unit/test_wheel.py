@@ -13,7 +13,7 @@ import yaml
 from packaging.requirements import Requirement
 
 from presence_actors import __version__
-from presence_actors.lab.bench.meters import commit_of
+from presence_actors.lab.commits import commit_of
 from tests.packages import build, extract
 from tests.project_files import ROOT, text_of
 

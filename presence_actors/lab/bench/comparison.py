@@ -12,12 +12,13 @@ import msgspec
 from presence_actors.actors.release import this_release
 from presence_actors.lab.bench.day import measure_day
 from presence_actors.lab.bench.day_schedule import make_schedule
-from presence_actors.lab.bench.meters import commit_of, this_machine
+from presence_actors.lab.bench.meters import this_machine
 from presence_actors.lab.bench.plan import FULL, DayPlan, Plan
 from presence_actors.lab.bench.programs import allow_clients
 from presence_actors.lab.bench.results import Comparison, Day, Outcome
 from presence_actors.lab.bench.rooms import Deadlines, measure_system
 from presence_actors.lab.bench.systems import BASELINE, DAY_SYSTEMS, SYSTEMS, System
+from presence_actors.lab.commits import commit_of
 
 __all__ = ["compare"]
 

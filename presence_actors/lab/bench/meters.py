@@ -6,8 +6,6 @@ import math
 import os
 import platform
 import re
-import shutil
-import subprocess
 import time
 import urllib.request
 from collections import Counter
@@ -30,7 +28,6 @@ __all__ = [
     "Processes",
     "Usage",
     "busy_cpu_s",
-    "commit_of",
     "cores",
     "in_turn",
     "pin",
@@ -225,15 +222,3 @@ def this_machine() -> Machine:
         memory_bytes=psutil.virtual_memory().total,
         kernel=f"{platform.system()} {platform.release()}",
     )
-
-
-def commit_of(folder: Path) -> str | None:
-    """Return the commit of a checkout or of a wheel built from one; "-dirty" marks changes."""
-    if (recorded := folder / "presence_actors/COMMIT").exists():
-        return recorded.read_text().strip() or None
-    git = shutil.which("git")
-    if git is None or not (folder / ".git").exists():
-        return None
-    command = [git, "describe", "--always", "--dirty", "--exclude=*"]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    return done.stdout.strip() or None

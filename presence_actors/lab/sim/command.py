@@ -8,11 +8,12 @@ from __future__ import annotations
 import gc
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from statistics import fmean
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -25,44 +26,34 @@ from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.operator_files import decode_text, read_at_most
 
 if TYPE_CHECKING:
+    from presence_actors.lab.sim.draw import Options
     from presence_actors.lab.sim.journal import Journal
     from presence_actors.lab.sim.plan import RunPlan
-    from presence_actors.lab.sim.plan_generator import Options
-    from presence_actors.lab.sim.run import Run
-    from presence_actors.lab.sim.verdict import Tallies, Verdict
+    from presence_actors.lab.sim.scenario import Scenario
+    from presence_actors.lab.sim.starts import Starts
+    from presence_actors.lab.sim.verdict import Verdict
 
 _LINES_SHOWN: Final = 60
-_PERMISSIONS: Final = "permissions"
-_PROMISE: Final = "promise"
-#: The scenarios that report how often each of their rules applied.
-_JUDGED: Final = (_PERMISSIONS, _PROMISE, "starts")
 _MS_PER_HOUR: Final = 3_600_000
 #: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
+_SPAN_MS_MIN: Final = 90_000
 #: Keeps the progress line within 80 columns, even for 10,000 seeds.
 _BAR_COLUMNS: Final = 8
 
 _SCENARIO: Final = typer.Option(
-    description="One kind of fault, `swarm` for all, `promise`, `permissions`, `starts` "
-    "or `changes`."
+    description="What the plans aim at: `swarm` for all faults, `promise` for those of real "
+    "machines, `permissions`, `changes`, `starts`, or one kind of fault."
 )
 _NODES: Final = typer.Option(
     "--nodes/--apart",
     description="Pair each worker with a gateway in one process. Default: by seed.",
 )
-_DISKS: Final = typer.Option(
-    "--disks/--no-disks", description="Give workers disks that outlive them. Default: by seed."
-)
 _PULSE: Final = typer.Option(
     "--pulse/--no-pulse", description="Force the pulse of large zones on. Default: by seed."
 )
 _SPAN: Final = typer.Option(
-    "--for",
-    description="Virtual time of each run; at least 90s. Default: 5m, or 90s for `permissions`.",
-)
-_APP: Final = typer.Option(description="Let an app server send commands. Default: by seed.")
-_GATEWAYS: Final = typer.Option(
-    ge=1, le=9, description="Number of gateways per zone; implies --apart."
+    "--for", description="Let faults keep coming for this long; at least 90s. Default: by seed."
 )
 
 _out = console()
@@ -71,10 +62,9 @@ _err = console(stderr=True)
 LEGEND: Final = """\
 time line, one line per event; times are virtual milliseconds
   USER/N ...   an action of device N, which belongs to USER
-  app server   its commands, and whether it accepts webhooks
-  ! ...        a fault begins or ends, or the core heals
-  * ...        an invariant is violated: which, when, and what is wrong
-  a/w0, a/g1   worker 0 and gateway 1 of zone a; with --nodes, wN and gN share a process"""
+  ! ...        a fault begins or ends
+  * ...        a rule is broken: which, when, and what is wrong
+  a/w0, a/g1   worker 0 and gateway 1 of zone a; unless they are apart, wN and gN share a process"""
 
 
 def register(app: typer.Typer) -> None:
@@ -94,7 +84,7 @@ def sim(  # noqa: PLR0913  # each is an option
     scenario: Annotated[str, _SCENARIO] = "swarm",
     schedule: Annotated[
         Path | None,
-        typer.Option(description="Check the promise under the faults in this TOML file."),
+        typer.Option(description="Play the faults in this TOML file, as a failure prints it."),
     ] = None,
     swarm: Annotated[
         bool, typer.Option("--swarm", description="The same as --scenario swarm.")
@@ -107,22 +97,17 @@ def sim(  # noqa: PLR0913  # each is an option
         bool, typer.Option("--trace", description="Print the time line of --seed.")
     ] = False,
     shrink: Annotated[
-        bool, typer.Option("--shrink", description="Minimise a failing run before showing it.")
+        bool,
+        typer.Option("--shrink", description="Also remove the users that a failure does not need."),
     ] = False,
     faults: Annotated[
-        str | None, typer.Option(description="Keep only these faults of the plan, such as 0,3.")
+        str | None, typer.Option(description="Keep only these lines of the plan, such as 0,3.")
     ] = None,
     people: Annotated[
         int | None, typer.Option(ge=1, description="Keep only this many devices.")
     ] = None,
     nodes: Annotated[bool | None, _NODES] = None,
-    disks: Annotated[bool | None, _DISKS] = None,
     pulse: Annotated[bool | None, _PULSE] = None,
-    gateways: Annotated[int | None, _GATEWAYS] = None,
-    hosts: Annotated[
-        int | None, typer.Option(ge=1, description="Keep only this many hosts of the plan.")
-    ] = None,
-    app: Annotated[bool | None, _APP] = None,
     jobs: Annotated[int, typer.Option(ge=1, description="Number of parallel processes.")] = 1,
     file: Annotated[
         Path | None, typer.Option("--json", description="Write the results to this file as JSON.")
@@ -132,65 +117,44 @@ def sim(  # noqa: PLR0913  # each is an option
         typer.Option(description="Append each verdict to this file, and skip seeds already in it."),
     ] = None,
 ) -> None:
-    """Simulate clusters under faults, and check all invariants."""
+    """Simulate clusters under faults, and check the promise, the permissions and the replicas."""
+    from presence_actors.lab.sim.draw import Options
     from presence_actors.lab.sim.journal import Journal
-    from presence_actors.lab.sim.plan_generator import Options, draw_plan
-    from presence_actors.lab.sim.promise.scenario import Promise
-    from presence_actors.lab.sim.run import Run, new_run
+    from presence_actors.lab.sim.scenario import Scenario
+    from presence_actors.lab.sim.seeds import new_run
 
     if swarm and scenario != "swarm":
         raise UsageError("--swarm with another --scenario", remedy="give one of them")
-    options = Options(
-        scenario=scenario,
-        topology=topology,
-        span_ms=_default_span_ms(scenario) if span is None else _span_ms(span),
-        faults=_numbers(faults),
-        people=people,
-        gateways=gateways,
-        hosts=hosts,
-        app=app,
-        nodes=nodes,
-        disks=disks,
-        pulse=pulse,
-    )
+    options = Options(scenario, topology, _span_ms(span), _numbers(faults), people, nodes, pulse)
     if schedule is not None:
-        if options not in (Options(), Options(_PROMISE)) or seeds_from or journal:
+        if options not in (Options(), Options("promise")) or seeds_from or journal:
             remedy = "combine it only with --seed, --trace, --shrink and --json"
             raise UsageError("--schedule has its own cluster, users and faults", remedy=remedy)
         _require_writable(file)
         plan, summary = _read_schedule(schedule, seed), Summary()
-        summary.take(_execute(Run(Promise(plan)), traces=trace))
-        explain = partial(_explain_schedule, plan, shrinks=shrink)
-        _report(summary, Options(_PROMISE), file=file, explain=explain)
+        summary.take(_execute(Scenario(plan), traces=trace))
+        _report(summary, file=file, explain=partial(_explain_plan, plan, shrinks=shrink))
         return
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
-    # Validate before running anything: some seeds draw a cluster that the options do not fit.
-    for one in chosen[:1] if topology is None and hosts is None else chosen:
-        draw_plan(one, options)
+    first = new_run(chosen[0], options)  # Wrong options are refused before any process starts.
     if trace and seed is None:
         raise UsageError("--trace without --seed", remedy="give the seed to trace")
-    if trace:
-        _execute(new_run(chosen[0], options), traces=True)
     _require_writable(file)
+    if trace:
+        _execute(first, traces=True)
+    del first
     summary = _run_all(
         chosen, options, jobs, None if journal is None else Journal(journal, options)
     )
-    _report(summary, options, file=file, explain=partial(_explain, options=options, shrinks=shrink))
+    _report(summary, file=file, explain=partial(_explain, options=options, shrinks=shrink))
 
 
-def _default_span_ms(scenario: str) -> int:
-    from presence_actors.lab.sim.plan_generator import SPAN_MS, SPAN_MS_MIN
-
-    return SPAN_MS_MIN if scenario == _PERMISSIONS else SPAN_MS
-
-
-def _span_ms(text: str) -> int:
-    from presence_actors.lab.sim.plan_generator import SPAN_MS_MIN
-
-    span_ms = parse_duration("--for", text)
-    if span_ms < SPAN_MS_MIN:
-        least = f"must be at least {SPAN_MS_MIN // 1_000}s"
-        raise ConfigError("--for", text, f"{least}: a run needs time for faults and for recovery")
+def _span_ms(text: str | None) -> int | None:
+    if text is None:
+        return None
+    if (span_ms := parse_duration("--for", text)) < _SPAN_MS_MIN:
+        least = f"must be at least {_SPAN_MS_MIN // 1_000}s"
+        raise ConfigError("--for", text, f"{least}: a run needs time for users and for faults")
     return span_ms
 
 
@@ -219,19 +183,12 @@ def _write(summary: Summary, file: Path) -> UsageError | None:
     return None
 
 
-def _report(
-    summary: Summary, options: Options, *, file: Path | None, explain: Callable[[Verdict], None]
-) -> None:
-    from presence_actors.lab.sim.verdict import tally_lines
-
+def _report(summary: Summary, *, file: Path | None, explain: Callable[[Verdict], None]) -> None:
     write_error = None if file is None else _write(summary, file)
     for verdict in summary.failed:
         explain(verdict)
     _out.print(str(summary))
-    for line in tally_lines(summary.operations):
-        _out.print(line)
-    for what, count in sorted(summary.looked.items()) if options.scenario in _JUDGED else ():
-        _out.print(f"{count:>12,} {what}")
+    _out.print(f"{len(summary.looked)} rules were checked, {summary.looked.total():,} times in all")
     if summary.shares:
         _out.print(
             f"connected users had no mark for {fmean(summary.shares):.1%} of the time in faults"
@@ -257,35 +214,25 @@ class Summary:
     unknown: int = 0
     failed: list[Verdict] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
-    cells: Counter[tuple[str, str]] = field(default_factory=Counter)
     #: How often each check had something to evaluate.
     looked: Counter[str] = field(default_factory=Counter)
     last_trace: str = ""
     #: The ratio of `Verdict.shown_ms` in each run that has one.
     shares: list[float] = field(default_factory=list)
-    operations: Tallies = field(default_factory=dict)
     #: The seed and result of each run, for JSON output.
     runs: list[tuple[int, dict[str, object]]] = field(default_factory=list)
 
     def take(self, verdict: Verdict) -> None:
         """Add the verdict of one run."""
-        from presence_actors.lab.sim.verdict import merge_tallies
-
         self.seeds += 1
         self.virtual_ms += verdict.virtual_ms
         self.unknown += verdict.outcome == "unknown"
         if verdict.violation is not None:
             self.failed.append(verdict)
         self.faults.update(verdict.faults)
-        self.cells.update(verdict.cells)
         self.looked.update(verdict.looked)
         self.last_trace = verdict.trace_hash
-        merge_tallies(self.operations, verdict.operations)
-        tallies = _tallies_json(verdict.operations)
-        outcome = str(verdict.outcome)
-        self.runs.append(
-            (verdict.seed, {"seed": verdict.seed, "outcome": outcome, "operations": tallies})
-        )
+        self.runs.append((verdict.seed, {"seed": verdict.seed, "outcome": str(verdict.outcome)}))
         sure_ms, connected_ms = verdict.shown_ms
         if connected_ms:
             self.shares.append(sure_ms / connected_ms)
@@ -293,12 +240,11 @@ class Summary:
 
     def as_json(self) -> dict[str, object]:
         """Return the summary for `--json`."""
+        from presence_actors.lab.commits import commit_of
         from presence_actors.lab.sim.plan import PLAN_VERSION
 
-        cells: dict[str, dict[str, int]] = {}
-        for (row, column), count in sorted(self.cells.items()):
-            cells.setdefault(row, {})[column] = count
         return {
+            "commit": commit_of(Path(__file__).parents[3]),
             "plan_version": PLAN_VERSION,
             "seeds": self.seeds,
             "failures": [
@@ -307,8 +253,7 @@ class Summary:
             "unknown": self.unknown,
             "virtual_hours": round(self.virtual_ms / _MS_PER_HOUR, 3),
             "faults": dict(sorted(self.faults.items())),
-            "cells": cells,
-            "operations": _tallies_json(self.operations),
+            "checks": dict(sorted(self.looked.items())),
             "runs": [run for _, run in sorted(self.runs, key=lambda one: one[0])],
         }
 
@@ -317,23 +262,16 @@ class Summary:
         """The totals so far, short enough for the progress line."""
         return (
             f"{len(self.failed)} failed, {self.virtual_ms / _MS_PER_HOUR:.0f} h, "
-            f"{self.faults.total()} faults, {len(self.cells)} cells"
+            f"{self.faults.total()} faults"
         )
 
     def __str__(self) -> str:
         text = (
             f"{self.seeds} seeds, {len(self.failed)} failures, {self.unknown} unknown, "
             f"{self.virtual_ms / _MS_PER_HOUR:.1f} virtual hours, "
-            f"{self.faults.total()} faults took effect, {len(self.cells)} cells reached"
+            f"{self.faults.total()} faults took effect"
         )
         return f"{text}; trace {self.last_trace}" if self.seeds == 1 else text
-
-
-def _tallies_json(tallies: Tallies) -> dict[str, object]:
-    return {
-        what: {str(side): tally.as_json() for side, tally in sorted(sides.items())}
-        for what, sides in sorted(tallies.items())
-    }
 
 
 def _chosen(seeds: int, first_seed: int, seed: int | None, path: Path | None) -> list[int]:
@@ -385,34 +323,22 @@ def _numbers(text: str | None) -> tuple[int, ...] | None:
 
 def replay_command(seed: int, options: Options) -> str:
     """Return the command line that reproduces a run."""
-    from presence_actors.lab.sim.plan_generator import has_nodes
-
-    parts = [f"presence sim --seed {seed}", "--nodes" if has_nodes(seed, options) else "--apart"]
-    if options.scenario != "swarm":
-        parts.append(f"--scenario {options.scenario}")
-    if options.topology is not None:
-        parts.append(f"--topology '{options.topology}'")
-    if options.span_ms != _default_span_ms(options.scenario):
-        parts.append(f"--for {options.span_ms}ms")
-    if options.faults is not None:
-        parts.append(f"--faults '{','.join(map(str, options.faults))}'")
-    if options.people is not None:
-        parts.append(f"--people {options.people}")
-    if options.gateways is not None:
-        parts.append(f"--gateways {options.gateways}")
-    if options.hosts is not None:
-        parts.append(f"--hosts {options.hosts}")
-    if options.app is not None:
-        parts.append("--app" if options.app else "--no-app")
-    if options.disks is not None:
-        parts.append("--disks" if options.disks else "--no-disks")
-    if options.pulse is not None:
-        parts.append("--pulse" if options.pulse else "--no-pulse")
-    return " ".join(parts)
+    faults = None if options.faults is None else ",".join(map(str, options.faults))
+    values = {
+        "scenario": None if options.scenario == "swarm" else options.scenario,
+        "topology": options.topology,
+        "for": options.span_ms and f"{options.span_ms}ms",
+        "faults": faults,
+        "people": options.people,
+    }
+    words = [f"--{name} {quote(str(value))}" for name, value in values.items() if value is not None]
+    words += {None: [], True: ["--nodes"], False: ["--apart"]}[options.nodes]
+    words += {None: [], True: ["--pulse"], False: ["--no-pulse"]}[options.pulse]
+    return " ".join([f"presence sim --seed {seed}", *words])
 
 
 def _read_schedule(path: Path, seed: int | None) -> RunPlan:
-    from presence_actors.lab.sim.promise.plans import read_plan
+    from presence_actors.lab.sim.plan_file import read_plan
 
     try:
         return read_plan(decode_text(read_at_most(path, 1)), seed)
@@ -422,43 +348,43 @@ def _read_schedule(path: Path, seed: int | None) -> RunPlan:
         raise UsageError(f"{path}: {error}") from error
 
 
-def _execute(run: Run, *, traces: bool) -> Verdict:
+def _execute(run: Scenario | Starts, *, traces: bool) -> Verdict:
     verdict = run.execute()
-    for line in (LEGEND, *run.scenario.history.lines) if traces else ():
-        _out.print(line)
+    if traces:
+        _out.print(LEGEND)
+        _print_lines(run.lines)
     return verdict
 
 
-def _print_end(run: Run) -> None:
-    verdict = run.execute()
-    for line in list(run.scenario.history.lines)[-_LINES_SHOWN:]:
-        _out.print(line)
-    _out.print(str(verdict.violation))
+def _print_lines(lines: Iterable[tuple[int, str]]) -> None:
+    for at_ms, what in lines:
+        _out.print(f"{at_ms:>9} {what}")
+
+
+def _print_end(run: Scenario | Starts) -> None:
+    run.execute()
+    _print_lines([*run.lines][-_LINES_SHOWN:])
 
 
 def _explain(verdict: Verdict, *, options: Options, shrinks: bool) -> None:
-    from presence_actors.lab.sim.plan_generator import draw_plan
-    from presence_actors.lab.sim.run import new_run
+    from presence_actors.lab.sim.scenario import Scenario
+    from presence_actors.lab.sim.seeds import new_run
+
+    _out.print(replay_command(verdict.seed, options))
+    if isinstance(run := new_run(verdict.seed, options), Scenario):
+        _explain_plan(run.plan, verdict, shrinks=shrinks)
+    else:
+        _print_end(run)
+
+
+def _explain_plan(plan: RunPlan, verdict: Verdict, *, shrinks: bool) -> None:
+    from presence_actors.lab.sim.plan_file import text_of
+    from presence_actors.lab.sim.scenario import Scenario
     from presence_actors.lab.sim.shrink import shrink
 
-    if shrinks and options.scenario != _PROMISE:
-        options = shrink(verdict, options)
-    _out.print(replay_command(verdict.seed, options))
-    if options.scenario == _PROMISE:
-        _explain_schedule(draw_plan(verdict.seed, options), verdict, shrinks=shrinks)
-    else:
-        _print_end(new_run(verdict.seed, options))
-
-
-def _explain_schedule(plan: RunPlan, verdict: Verdict, *, shrinks: bool) -> None:
-    from presence_actors.lab.sim.promise.plans import text_of
-    from presence_actors.lab.sim.promise.scenario import Promise
-    from presence_actors.lab.sim.run import Run
-    from presence_actors.lab.sim.shrink import shrink_schedule
-
     if verdict.violation is not None:
-        plan = shrink_schedule(plan, verdict.violation, also_users=shrinks)
-    _print_end(Run(Promise(plan)))
+        plan = shrink(plan, verdict.violation, also_users=shrinks)
+    _print_end(Scenario(plan))
     _out.print(
         "\n# These faults are enough. In a file, `presence sim --schedule FILE` replays them."
     )
@@ -467,13 +393,13 @@ def _explain_schedule(plan: RunPlan, verdict: Verdict, *, shrinks: bool) -> None
 
 def _prepare() -> None:
     """Tune garbage collection in a process that only runs seeds: many objects, few cycles."""
-    import presence_actors.lab.sim.run  # noqa: F401  # load long-lived objects before tuning
+    import presence_actors.lab.sim.seeds  # noqa: F401  # load long-lived objects before tuning
 
     tune_collector()
 
 
 def _run_one(work: tuple[int, Options]) -> Verdict:
-    from presence_actors.lab.sim.run import run_seed
+    from presence_actors.lab.sim.seeds import run_seed
 
     try:
         return run_seed(*work)

@@ -15,15 +15,13 @@ import msgspec
 
 import crdt
 from presence_actors.errors import UsageError
-from presence_actors.lab.sim.plan_generator import Options
+from presence_actors.lab.sim.draw import Options
 from presence_actors.lab.sim.verdict import Verdict
 
-__all__ = ["Journal"]
-
 #: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
-_PARTS: Final = ("core", "lab/sim", "wire")
+_PARTS: Final = ("actors/control", "core", "lab/sim", "wire")
 #: Incremented whenever the fields of `_Head`, `Options` or `Verdict` change.
-_VERSION: Final = 4
+_VERSION: Final = 5
 _REMEDY: Final = "remove it, or choose another file with --journal"
 
 

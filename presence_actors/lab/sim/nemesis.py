@@ -1,498 +1,355 @@
-"""Injects the faults of a plan and records whether each took effect.
+"""Plays the lines of a schedule on the machines, and records for the judge when faults last."""
 
-Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
-have no effect, such as a crash of a dead process or a partition of idle links. A run with only such
-faults proves nothing.
-
-A fault that must be undone is a generator, which yields while the fault lasts. Impairments of links
-end by themselves.
-"""
-
-import json
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable
 from functools import partial
+from itertools import chain
 from random import Random
 from typing import Final
 
-from crdt import Origin, Row, Stamp, VersionVector
-from crdt.hlc import STAMP_MAX, pack_stamp
-from presence_actors.core.entries import EntryStatus
-from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeId, NodeName, ShardId, zone_of
-from presence_actors.core.limits import RESUME_MAX
-from presence_actors.core.messages import PRESENCE, GossipDelta
-from presence_actors.core.shared.cursors import write_cursor
-from presence_actors.core.values import EntryValue, encode_value
-from presence_actors.lab.sim.cluster.disks import File
-from presence_actors.lab.sim.cluster.network import (
-    Clog,
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
+from presence_actors.lab.fault_language import Line
+from presence_actors.lab.sim.cluster import network
+from presence_actors.lab.sim.cluster.machines import Fate, Machines
+from presence_actors.lab.sim.cluster.network import Disturbed, Faults, Impairment
+from presence_actors.lab.sim.cluster.tcp import REDIAL_MS_MAX
+from presence_actors.lab.sim.forgeries import send_garbage, send_poison
+from presence_actors.lab.sim.plan import RunPlan, ends_ms, node_seats
+from presence_actors.lab.sim.promise.judge import (
+    FRESH_MS,
+    NEVER,
+    SETTLED_MS,
+    Breach,
     Cut,
-    Disturbed,
-    Faults,
-    Impairment,
-    Pair,
-    Throttle,
+    Device,
+    Hiding,
+    Loss,
+    Record,
 )
-from presence_actors.lab.sim.cluster.world import Client, World
-from presence_actors.lab.sim.plan import FaultKind, PlannedFault, is_worker
+from presence_actors.lab.sim.promise.troubles import Troubles
 
-__all__ = ["Injected", "Nemesis", "malicious_frames"]
-
-
-_WALL_MAX: Final = (1 << 48) - 1
-_PLAIN: Final = (
-    "",
-    "null",
-    "{",
-    "[" * 2_000,
-    '{"type":"set","topic":"room:a","meta":' + '{"a":' * 500,
-    '{"type":"no such thing"}',
-    '{"type":"hello","resume":-1}',
-    '{"type":"set","topic":"user:user1","meta":{}}',
-    '{"type":"set","topic":"room:a","meta":{"n":1e999}}',
-    '{"type":"unset","topic":"room:never"}',
-    '{"type":"patch","topic":"room:never","meta":{"n":1}}',
-)
-
-
-def malicious_frames(
-    random: Random, *, victim: str | None, workers: list[NodeId], shards: int
-) -> list[str]:
-    """Return a random, non-empty sample of the bad frames in random order.
-
-    A client supplies no stamps, but it does supply names, counts, times and cursors. Some frames
-    are malformed, some make forbidden requests, and some are well formed but carry extreme values.
-
-    None of the frames may affect another client.
-
-    Args:
-        random: The source of randomness.
-        victim: Another client's session id, which an attacker may have intercepted.
-        workers: The worker incarnations to name in a forged cursor.
-        shards: The number of shards.
-    """
-    future = VersionVector({Origin(node): Stamp(STAMP_MAX) for node in sorted(workers)})
-    cursor = write_cursor({ShardId(index): future for index in range(shards)})
-    builders: list[Callable[[], dict[str, object]]] = [
-        lambda: {"type": "sub", "topics": ["room:a", "room:b"], "users": ["user1"]},
-        lambda: {"type": "sub", "topics": ["room:a", "room:big"], "cursor": cursor},
-        lambda: {"type": "sub", "topics": ["room:a"], "cursor": "~" * 40},
-        lambda: {"type": "set", "topic": "room:a", "meta": {"n": 1}, "since": _WALL_MAX},
-        lambda: {"type": "set", "topic": "room:b", "meta": {"n": _WALL_MAX}},
-        lambda: {"type": "intent", "status": "invisible", "until": _WALL_MAX},
-        lambda: {"type": "intent", "status": "dnd", "until": -_WALL_MAX},
-        lambda: {"type": "hello", "session": victim, "resume": RESUME_MAX},
-    ]
-    texts = [*_PLAIN, *(json.dumps(make()) for make in builders)]
-    return random.sample(texts, random.randint(1, len(texts)))
-
-
-#: The share of frames that a reorder fault delays.
-_REORDER_SHARE: Final = 0.4
-_ROLLING_GAP_MS: Final = 1_500
-_DRAIN_MS: Final = 3_000
-#: Malicious clients: the interval between arrivals, the time allowed for the hello before the bad
-#: frames follow, and the maximum number per fault.
-_ATTACK_INTERVAL_MS: Final = 700
-_HELLO_MS: Final = 10
-_ATTACKERS_MAX: Final = 20
-
-
-@dataclass(slots=True, eq=False)
-class Injected:
-    """The record of an injected fault."""
-
-    fault: PlannedFault
-    began_ms: int
-    ended_ms: int | None = None
-    #: The number of frames, processes or clients affected.
-    hits: int = 0
-    impairments: list[Impairment] = field(default_factory=list)
-
-    @property
-    def took_effect(self) -> bool:
-        """Whether the fault affected anything."""
-        return self.hits + sum(impairment.hits for impairment in self.impairments) > 0
+#: These are no faults of the promise, so they excuse nothing.
+_UNEXCUSED: Final = ("clock", "upgrade", "garbage", "poison", "cut-devices")
+#: The share of frames that `reorder` delays.
+_REORDERED: Final = 0.4
+#: How far in the future a poisoned stamp lies: a minute, ten years, or as far as it can.
+_POISON_MS: Final = (60_000, 315_360_000_000, None)
+#: Ray gives up no machine during a shorter cut.
+_HARMLESS_MS: Final = 12_000
+#: A machine counts as lost if its links lag by this much.
+_LATE_MS: Final = 2_500
+_REBOOT_MS: Final = 30_000
+#: `Loss.certain_ms` and `settled_ms` for a link, for a sick machine, and with the quick times.
+_LINK_MS: Final = (6_000, 6_000)
+_SICK_MS: Final = (120_000, 200_000)
+_QUICK_MS: Final = (35_000, 35_000)
+#: A machine is sick if it stalls or crashes at least this often.
+_SICK_PERIOD_MS: Final = 30_000
+#: So is one that loses this share of its packets. With less, its outages can be minutes apart.
+_SICK_LOSS: Final = 0.4
 
 
 class Nemesis:
-    """Starts and ends the faults of one run."""
+    """Begins and ends the faults of one run."""
 
-    def __init__(self, world: World, log: Callable[[str], None]) -> None:
-        self._world = world
-        self._log = log
-        #: In order of start time.
-        self.injected: list[Injected] = []
-        #: {fault that lasts: the rest of its course}.
-        self._courses: dict[Injected, Iterator[None]] = {}
-        self._healed = False
-        #: {start of a fault: the copy of a file that it will put back}.
-        self._old_files: dict[int, File] = {}
+    def __init__(
+        self, world: Machines, plan: RunPlan, record: Record, log: Callable[[str], None]
+    ) -> None:
+        self._world, self._plan, self._record, self._log = world, plan, record, log
+        self._all = world.sites
+        self.troubles = Troubles(world, plan, record)
+        world.on_rejoin = lambda machine: self.troubles.strike(machine, 0)
+        #: The lines that have begun, and those that still count as faults.
+        self.begun: list[Line] = []
+        self._running: list[Line] = []
+        #: For how long all machines have been back, or gone for good.
+        self._whole_ms = 0
+        #: The drains that were too late.
+        self.breaches: list[Breach] = []
 
-    def effects(self) -> list[tuple[str, int]]:
-        """Return the kind and the length of each fault that has taken effect."""
-        return [
-            (one.fault.kind, (one.ended_ms or self._world.elapsed_ms) - one.began_ms)
-            for one in self.injected
-            if one.took_effect
-        ]
-
-    def schedule(self, faults: list[PlannedFault]) -> None:
-        """Schedule each fault, with `at_ms` counted from the current time."""
-        for fault in faults:
-            self._world.after(fault.at_ms, partial(self._begin, fault))
-            if fault.kind is FaultKind.OLD_DISK:
-                self._world.after(fault.at_ms - int(fault.amount), partial(self._copy_file, fault))
+    def schedule(self) -> int:
+        """Have each line begin at its time. Return when the last one is over."""
+        for line in self._plan.schedule:
+            self._world.after(line.at_ms, partial(self._begin, line))
+        lines = [line for line in self._plan.schedule if line.verb != "clock"]
+        return max((line.at_ms + self._span_ms(line) for line in lines), default=SETTLED_MS)
 
     @property
-    def active(self) -> list[Injected]:
-        """The faults that have started and not ended."""
-        return [*self._courses]
+    def is_faulty(self) -> bool:
+        """Whether a fault lasts, in the sense of the promise."""
+        return bool(self._record.faults) and self._record.faults[-1][1] == NEVER
 
-    def heal(self) -> None:
-        """End all active faults and cancel those that have not started."""
-        self._healed = True
-        for injected in self.active:
-            self._end(injected)
+    @property
+    def is_upgrading(self) -> bool:
+        """Whether a rolling restart is under way."""
+        return any(supervisor.step is not None for supervisor in self._world.rollouts.values())
 
-    def _begin(self, fault: PlannedFault) -> None:
-        if self._healed:
-            return
-        self.injected.append(injected := Injected(fault, self._world.elapsed_ms))
-        self._log(f"! {fault}")
-        next(course := self._inject(injected) or iter(()), None)
-        self._courses[injected] = course
-        self._later(injected, fault.span_ms, partial(self._end, injected))
+    def observe(self, step_ms: int) -> None:
+        """End the record's fault and its upgrade, if they are over after a step."""
+        world, record = self._world, self._record
+        if not self.is_upgrading:
+            record.upgrades = [(at, min(end, world.elapsed_ms)) for at, end in record.upgrades]
+        is_over = not self._running and world.is_whole
+        self._whole_ms = self._whole_ms + step_ms if is_over else 0
+        if self.is_faulty and self._is_past_lease() and self._has_restarted():
+            self._log("! all machines are back, removed or past their lease")
+            begin = record.faults[-1][0]
+            record.faults[-1] = (begin, world.elapsed_ms)
+            record.lost_files += [begin] * world.may_lack_a_file(begin)
 
-    def _later(self, injected: Injected, span_ms: int, action: Callable[[], object]) -> None:
-        """Do something after a while, unless the fault has ended by then."""
+    def _is_past_lease(self) -> bool:
+        """Return whether the other machines' nodes have had a lease to miss one that is gone."""
+        world = self._world
+        if Fate.GONE not in world.fates.values():
+            return self._whole_ms > 0
+        at_home = (one for one in world.running if world.place_of(one) == one.name)
+        started_ms = max((world.started_ms[one.node] for one in at_home), default=0)
+        return min(self._whole_ms, world.elapsed_ms - started_ms) > self._plan.knobs.lease_ms
 
-        def act() -> None:
-            if injected in self._courses:
-                action()
+    def _has_restarted(self) -> bool:
+        """Return whether processes have had time to start or steady, and clients to return."""
+        is_up = self._whole_ms >= FRESH_MS or all(
+            one.alive for one in self._world.processes.values()
+        )
+        self.troubles.note_restarts()  # Its last round may be older than the starts.
+        return is_up and self._world.elapsed_ms > self.troubles.aftermath_until
 
-        self._world.after(span_ms, act)
+    def may_unhide(self, hiding: Hiding, device: Device) -> bool:
+        """Return whether the end of an `invisible` would be certain to count.
 
-    def _end(self, injected: Injected) -> None:
-        next(self._courses.pop(injected), None)
-        for impairment in injected.impairments:
-            self._world.network.repair(impairment)
-            for arrive in impairment.held if isinstance(impairment, Clog | Throttle) else ():
-                self._world.after(1, arrive)
-        if injected.impairments:
-            self._world.relink(*self._world.processes)
-        injected.ended_ms = self._world.elapsed_ms
-        effect = "" if injected.took_effect else ", which did nothing"
-        self._log(f"! the end of {injected.fault.kind}{effect}")
-
-    def _inject(self, injected: Injected) -> Iterator[None] | None:
-        kinds: dict[FaultKind, Callable[[Injected], Iterator[None] | None]] = {
-            FaultKind.FLAP: self._flap,
-            FaultKind.STAGED: self._cut_in_steps,
-            FaultKind.SWIZZLE: self._swizzle,
-            FaultKind.CRASH: self._crash,
-            FaultKind.RESTART: self._crash,
-            FaultKind.OLD_DISK: self._crash,
-            FaultKind.ZOMBIE: self._zombie,
-            FaultKind.GATEWAY_CRASH: self._crash,
-            FaultKind.DRAIN: self._drain,
-            FaultKind.ROLLING: self._roll,
-            FaultKind.PAUSE: self._pause,
-            FaultKind.LATE: self._start_late,
-            FaultKind.MOVE: self._move,
-            FaultKind.CLOCK: self._clock,
-            FaultKind.DRIFT: self._clock,
-            FaultKind.POISON: self._poison,
-            FaultKind.STORM: self._storm,
-            FaultKind.CLIENT_CUT: self._unplug,
-            FaultKind.GARBAGE: self._send_garbage,
-        }
-        return kinds.get(injected.fault.kind, self._impair)(injected)
-
-    # Links.
-
-    def _impair(self, injected: Injected) -> None:
-        amount = injected.fault.amount
-        impairments: dict[FaultKind, Impairment] = {
-            FaultKind.CUT: Cut(),
-            FaultKind.LOSS: Disturbed(Faults(loss=amount)),
-            FaultKind.DUPLICATE: Disturbed(Faults(duplication=amount)),
-            FaultKind.CORRUPT: Disturbed(Faults(corruption=amount)),
-            FaultKind.REORDER: Disturbed(Faults(delay=_REORDER_SHARE, delay_ms=int(amount))),
-            FaultKind.DELAY: Disturbed(Faults(delay=1.0, delay_ms=int(amount))),
-            FaultKind.RATE: Throttle(int(amount)),
-            FaultKind.CLOG: Clog(),
-        }
-        injected.impairments.append(impairment := impairments[injected.fault.kind])
-        self._world.network.impair(impairment, self._pairs(injected.fault))
-
-    def _pairs(self, fault: PlannedFault) -> list[Pair]:
-        return fault.pairs or [
-            pair
-            for one in fault.where
-            for other in self._world.processes
-            if other not in self._world.seats(one)
-            for pair in ((one, other), (other, one))
-        ]
-
-    def _flap(self, injected: Injected) -> None:
-        """Partition and heal repeatedly; `amount` is the period."""
-        half, pairs = max(1, int(injected.fault.amount) // 2), self._pairs(injected.fault)
-        injected.impairments.append(cut := Cut())
-
-        def turn(*, on: bool) -> None:
-            self._world.network.repair(cut)
-            self._world.network.impair(cut, pairs if on else ())
-            self._later(injected, half, partial(turn, on=not on))
-
-        turn(on=True)
-
-    def _cut_in_steps(self, injected: Injected) -> None:
-        """Partition all pairs at once, then heal them one by one in the span's second half."""
-        edges: dict[Pair, list[Pair]] = {}
-        for pair in self._pairs(injected.fault):
-            edges.setdefault((min(pair), max(pair)), []).append(pair)
-        half, network = injected.fault.span_ms // 2, self._world.network
-        for place, pairs in enumerate(self._world.random.sample([*edges.values()], len(edges))):
-            injected.impairments.append(cut := Cut())
-            network.impair(cut, pairs)
-            self._world.after(half + place * half // len(edges), partial(network.repair, cut))
-
-    def _swizzle(self, injected: Injected) -> Iterator[None]:
-        """Clog links one by one, and release them in random order."""
-        pairs = self._pairs(injected.fault)
-        step = max(1, injected.fault.span_ms // (2 * len(pairs) or 1))
-        for place, pair in enumerate(pairs):
-            injected.impairments.append(clog := Clog())
-            self._later(injected, place * step, partial(self._world.network.impair, clog, [pair]))
-        yield
-        injected.impairments = self._world.random.sample(injected.impairments, len(pairs))
-
-    # Processes.
-
-    def _crash(self, injected: Injected) -> Iterator[None]:
-        """Kill the processes, and restart them with empty memory, and no file or an older one."""
-        fault = injected.fault
-        killed = [*filter(self._kill, fault.where)]
-        injected.hits += len(killed)
-        if fault.kind is FaultKind.CRASH:
-            for name in fault.where:
-                self._world.disks.replace(name, File())
-        elif fault.kind is FaultKind.OLD_DISK:
-            for name in [*filter(is_worker, fault.where)][:1]:
-                self._world.disks.replace(name, self._old_files[fault.at_ms])
-        yield
-        self._start(killed)
-
-    def _copy_file(self, fault: PlannedFault) -> None:
-        for name in [*filter(is_worker, fault.where)][:1]:
-            self._old_files[fault.at_ms] = self._world.disks.files.get(name, File()).copy()
-
-    def _kill(self, name: NodeName) -> bool:
-        if was_alive := self._world.processes[name].alive:
-            self._world.kill(name, restart_after_ms=None)
-        return was_alive
-
-    def _start_late(self, injected: Injected) -> Iterator[None]:
-        """Start the workers when the fault ends. `Run` creates the world without them."""
-        injected.hits += len(injected.fault.where)
-        yield
-        self._start(injected.fault.where)
-
-    def _move(self, injected: Injected) -> Iterator[None]:
-        """Kill a worker, and restart it on another worker's machine."""
-        ((mover, other),) = injected.fault.pairs
-        if self._kill(mover):
-            injected.hits += 1
-            self._world.disks.replace(mover, File())
-            left = self._world.hosts.places[mover]
-            yield
-            self._world.start(mover, beside=other)
-            self._world.clear_machine(left)
-
-    def _start(self, names: list[NodeName]) -> None:
-        for name in names:
-            self._world.start(name)
-
-    def _roll(self, injected: Injected) -> Iterator[None]:
-        """Restart the processes one at a time."""
-        names = list({self._world.seats(name)[-1]: None for name in injected.fault.where})
-        share = injected.fault.span_ms // len(names)
-        down: list[NodeName] = []
-
-        def turn(name: NodeName) -> None:
-            if self._kill(name):
-                injected.hits += 1
-                down.append(name)
-                self._world.after(max(1, share - _ROLLING_GAP_MS), partial(self._start, [name]))
-
-        for place, name in enumerate(names):
-            self._later(injected, place * share, partial(turn, name))
-        yield
-        self._start(down)
-
-    def _zombie(self, injected: Injected) -> Iterator[None]:
-        if self._world.processes[name := injected.fault.where[0]].alive:
-            self._world.split_life(name)
-            injected.hits += 1
-            yield
-            self._world.end_zombie(name)
-
-    def _drain(self, injected: Injected) -> Iterator[None]:
-        """Drain a gateway, then stop and restart its process, as an operator would."""
-        (name,) = injected.fault.where
-        if (process := self._world.processes[name]).alive:
-            injected.hits += len(process.clients)
-            self._world.drain(name)
-            span_ms = min(_DRAIN_MS, injected.fault.span_ms // 2)
-            self._later(injected, span_ms, partial(self._kill, name))
-            yield
-            # A drained gateway accepts no clients, so it must restart.
-            self._kill(name)
-            self._world.start(name)
-
-    def _pause(self, injected: Injected) -> Iterator[None]:
-        paused = []
-        for name in injected.fault.where:
-            process = self._world.processes[name]
-            if process.alive and process.inbox is None:
-                self._world.pause(name)
-                paused.append(process)
-        yield
-        for process in paused:
-            injected.hits += sum(len(seat.inbox or ()) for seat in process.ticker.seats)
-            if process.alive and process.inbox is not None:
-                self._world.resume(process.name)
-
-    # Clocks.
-
-    def _clock(self, injected: Injected) -> Iterator[None]:
-        """Shift the wall clock by `amount` ms, or make it drift by `amount` ppm."""
-        fault = injected.fault
-        drifts = fault.kind is FaultKind.DRIFT
-        for name in fault.where:
-            self._world.set_clock(
-                name,
-                ahead_ms=0 if drifts else int(fault.amount),
-                drift_ppm=int(fault.amount) if drifts else 0,
-            )
-            injected.hits += self._world.processes[name].alive
-        yield
-        for name in fault.where:
-            self._world.set_clock(name, ahead_ms=0)
-
-    def _poison(self, injected: Injected) -> None:
-        """Inject a delta stamped `amount` ms in the future; -1 means the maximum stamp.
-
-        Paused receivers are skipped: the stamp could be valid by the time that they read it.
+        It does not if it is concurrent with that choice, or dies with a node. The user then stays
+        hidden, which no watcher can tell from a false `offline`.
         """
-        fault = injected.fault
-        for sender, receiver in fault.pairs:
-            if not is_worker(sender) or not is_worker(receiver):
-                continue
-            if self._world.processes[receiver].inbox is not None:
-                continue
-            for index in range(self._world.config.shards):
-                message = self._poisoned(sender, receiver, ShardId(index), int(fault.amount))
-                if message is not None:
-                    before = self._refused(receiver)
-                    self._world.inject(sender, receiver, [message])
-                    injected.hits += self._refused(receiver) - before
+        now = self._world.elapsed_ms
+        since_ms = self._record.faults[-1][0] if self.is_faulty else now
+        stays = hiding.device.stays
+        is_known = any(
+            max(stay.begin, hiding.begin, calm) + FRESH_MS < min(stay.end, since_ms)
+            for stay in stays
+            for calm in [max((end for _, end in self._record.faults if end <= since_ms), default=0)]
+        ) or (device is hiding.device and stays[-1].begin < hiding.begin and not self.is_faulty)
+        coming = [one for one in self._plan.schedule if ends_ms(one) >= since_ms]
+        until_ms, is_harmless = now + FRESH_MS, True
+        for one in coming:
+            if one.at_ms <= until_ms and one.verb not in ("clock", "garbage", "poison"):
+                until_ms = max(until_ms, ends_ms(one) + 2 * FRESH_MS)
+                is_short = one.verb == "cut" and self._span_ms(one) < _HARMLESS_MS
+                is_harmless &= is_short or self._is_between_zones(one)
+        return is_known and is_harmless
 
-    def _poisoned(
-        self, sender: NodeName, receiver: NodeName, shard: ShardId, ahead_ms: int
-    ) -> GossipDelta | None:
-        source, target = self._world.processes[sender], self._world.processes[receiver]
-        if isinstance(source.machine, GatewayMachine):
-            return None
-        replica = source.machine.replica(shard)
-        if replica is None:
-            return None
-        wall = self._world.now_at(receiver).wall + ahead_ms
-        stamp = STAMP_MAX if ahead_ms < 0 else pack_stamp(wall, 0)
-        origin = Origin(source.node)
-        value = encode_value(EntryValue(self._world.now.wall, "desktop", {}))
-        row = Row(
-            ("default/room:a", "poison", "poison"), Stamp(stamp), origin, 1 << 40,
-            int(EntryStatus.ONLINE), f"{zone_of(sender)}/g0/0", value,
-        )  # fmt: skip
-        return GossipDelta(
-            shard=shard,
-            receiver=target.node,
-            map=PRESENCE,
-            base=VersionVector(),
-            # A false vector would rightly make the receiver resend all of its rows.
-            seen=replica.believed(PRESENCE, self._world.now_at(sender)),
-            clock=Stamp(stamp),
-            stretch=(0, 0),
-            ready=True,
-            rows=[row],
-            more=True,
+    def _begin(self, line: Line) -> None:
+        world, machines = self._world, [self._all[site] for site in line.sites]
+        self.begun.append(line)
+        self._log(f"! begins: {line.text}")
+        if line.verb in _UNEXCUSED:
+            for machine in machines:
+                self._harass(line, machine)
+            return
+        self._record_loss(line, machines[0] if machines else self._all[0])
+        if not self.is_faulty:
+            self._record.faults.append((world.elapsed_ms, NEVER))
+        self._running.append(line)
+        world.after(self._span_ms(line), partial(self._end, line))
+        if line.verb in ("cut", "delay"):
+            self._impair_links(line)
+        elif line.verb == "drain":
+            self._drain(line, machines)
+        else:
+            for machine in machines:
+                self._impair_machine(line, machine)
+
+    def _end(self, line: Line) -> None:
+        self._log(f"! ends: {line.text}")
+        self._running.remove(line)
+
+    def _span_ms(self, line: Line) -> int:
+        """Return for how long a line counts as a fault. A machine that returns needs no time."""
+        is_back = line.verb == "join" and line.sites[0] < self._plan.workers
+        return 0 if is_back else ends_ms(line) - line.at_ms
+
+    def _record_loss(self, line: Line, place: NodeName) -> None:
+        """End the loss of a single machine, or begin one if all earlier faults have settled."""
+        record, now, knobs = self._record, self._world.elapsed_ms, self._plan.knobs
+        for loss in record.losses:
+            loss.end = min(loss.end, now)
+        is_calm = all(end + SETTLED_MS <= now for _, end in record.faults)
+        if not (is_calm and self._world.is_spread(zone_of(place), FRESH_MS)):
+            return
+        end, has_short_lease = ends_ms(line), knobs.lease_ms <= Knobs().lease_ms
+        is_lossy = line.verb == "loss" and line.amount >= _SICK_LOSS
+        is_periodic = line.verb != "power-off" and 0 < line.every_ms <= _SICK_PERIOD_MS
+        if self._is_of_link(line):
+            record.losses.append(Loss("", now, end, *_LINK_MS))
+        elif has_short_lease and (machine := self._lost_by(line)):
+            # A late machine's last beats still arrive, so its lease ends that much later.
+            is_quick = knobs == Knobs.quick() and line.verb != "delay"
+            times = _QUICK_MS if is_quick else ()
+            record.losses.append(Loss(machine, now, end, *times))
+        elif has_short_lease and self._plan.nodes and (is_lossy or is_periodic):
+            record.losses += [Loss(place, now, end, *_SICK_MS)] * (len(line.sites) == 1)
+
+    def _sides(self, line: Line) -> list[list[NodeName]]:
+        return [[self._all[site] for site in side] for side in line.sides(len(self._all))]
+
+    def _lost_by(self, line: Line) -> NodeName | None:
+        """Return the one machine that a line takes from all others for its whole length."""
+        is_stop = line.verb in ("power-off", "pause") and not line.every_ms
+        if is_stop or line.verb == "cut" or (line.verb == "delay" and line.amount >= _LATE_MS):
+            side, other = self._sides(line) if is_stop else sorted(self._sides(line), key=len)
+            if len(other) + 1 == len(self._all):
+                return side[0]
+        return None
+
+    def _is_of_link(self, line: Line) -> bool:
+        """Return whether a line strikes one link, in a zone that has a way round it."""
+        ends = [*chain(*self._sides(line))] if line.verb in ("cut", "delay") else []
+        is_link = len(ends) == 2 and zone_of(ends[0]) == zone_of(ends[1])  # noqa: PLR2004
+        return is_link and self._plan.workers >= MACHINES_MIN
+
+    def _is_between_zones(self, line: Line) -> bool:
+        sides = self._sides(line) if line.verb in ("cut", "delay") else [[], []]
+        zones = [{*map(zone_of, side)} for side in sides]
+        return all(zones) and zones[0].isdisjoint(zones[1])
+
+    def _impair_links(self, line: Line) -> None:
+        span_ms, (side, other) = self._span_ms(line), self._sides(line)
+        cut = Cut(side, other, line.at_ms, line.end_ms)
+        if self._is_of_link(line):
+            self.troubles.links.append(cut)
+        else:
+            self._record.cuts.append(cut)
+            for machine in min(side, other, key=len):
+                self.troubles.note_outage(machine, span_ms)
+        self.troubles.note_failover()
+        if self._world.impair(line).is_cut:
+            self._world.after(span_ms, partial(setattr, cut, "end", cut.end + REDIAL_MS_MAX))
+
+    def _impair_machine(self, line: Line, machine: NodeName) -> None:
+        world, span_ms = self._world, self._span_ms(line)
+
+        def each_time(impair: Callable[[int], None]) -> None:
+            for begin, end in line.spans:
+                world.after(begin - line.at_ms, partial(impair, min(end - begin, span_ms)))
+
+        match line.verb:
+            case "overload":
+                world.overload(machine, span_ms)
+                self.troubles.note_overload(zone_of(machine), span_ms)
+            case "join":
+                if machine in world.absent:
+                    world.join(machine)
+            case "power-off":
+                each_time(partial(self._power_off, line, machine))
+            case "pause":
+                each_time(partial(world.stand_still, machine))
+                self.troubles.strike(machine, span_ms, repeats=line.every_ms > 0)
+            case "loss":
+                world.impair(line)
+                self.troubles.strike(machine, span_ms, repeats=True)
+            case "corrupt" | "duplicate" | "reorder" | "cut-gateway":
+                self._impair_frames(line, machine)
+                self.troubles.strike(machine, span_ms, repeats=True)
+            case verb:
+                gateway, worker = node_seats(machine)
+                whole = [worker] if self._plan.nodes else [gateway, worker]
+                for seat in {"kill-gateway": [gateway], "kill-worker": [worker]}.get(verb, whole):
+                    each_time(partial(self._crash, seat, line.every_ms or span_ms))
+
+    def _power_off(self, line: Line, machine: NodeName, span_ms: int) -> None:
+        world, fate = self._world, Fate.REMOVED if line.is_removed else Fate.RETURNS
+        if machine in world.absent:
+            return
+        if line.loses_disk and not line.is_removed and world.is_spread(zone_of(machine), FRESH_MS):
+            fate = Fate.GONE
+        world.power_off(machine)
+        world.after(span_ms, partial(self._power_on, machine, fate, world.elapsed_ms))
+        self.troubles.strike(machine, span_ms)
+
+    def _power_on(self, machine: NodeName, fate: Fate, off_ms: int) -> None:
+        # Nobody opens closed shards here. The scenario of starts has that operator.
+        is_awaited = self.troubles.is_awaited(machine)
+        self._world.power_on(machine, Fate.RETURNS if is_awaited else fate)
+        self._record.lost_disks += [(off_ms, zone_of(machine))] * (machine in self._world.fates)
+
+    def _drain(self, line: Line, machines: list[NodeName]) -> None:
+        """Demand that the machines are empty at their deadline, unless an outage is near."""
+        world, span_ms = self._world, self._span_ms(line)
+        is_excused = any(
+            one.at_ms < line.end_ms and line.at_ms < ends_ms(one) + SETTLED_MS
+            for one in self._plan.schedule
+            if one.verb not in ("drain", "join")
         )
 
-    def _refused(self, name: NodeName) -> int:
-        machine = self._world.processes[name].machine
-        if isinstance(machine, GatewayMachine):
-            return 0
-        return sum(replica.deltas_refused for replica in machine.inspect().replicas)
-
-    # Devices.
-
-    def _clients(self, where: list[NodeName]) -> list[Client]:
-        return [
-            client
-            for name in where
-            for client in self._world.processes[name].clients.values()
-            if not client.closed
-        ]
-
-    def _storm(self, injected: Injected) -> None:
-        """Break all client connections of the gateways at once."""
-        for client in self._clients(injected.fault.where):
-            injected.hits += 1
-            self._world.drop(client)
-
-    def _unplug(self, injected: Injected) -> Iterator[None]:
-        """Cut a share (`amount`) of the gateways' clients off from every gateway."""
-        clients = self._clients(injected.fault.where)
-        share = injected.fault.amount
-        random = Random(injected.began_ms)
-        chosen = [client for client in clients if random.random() < share]
-        injected.hits += len(chosen)
-        for client in chosen:
-            client.reachable = False
-            self._world.drop(client)
-        yield
-        for client in chosen:
-            client.reachable = True
-
-    def _send_garbage(self, injected: Injected) -> Iterator[None]:
-        """Repeatedly connect a malicious client to the gateways and send bad frames."""
-        world, where = self._world, injected.fault.where
-        random = Random(injected.began_ms)
-        attackers: list[Client] = []
-
-        def connect() -> None:
-            if len(attackers) >= _ATTACKERS_MAX:
+        def end(machine: NodeName) -> None:
+            if world.end_notice(machine):
                 return
-            victims = [client.machine.session for client in self._clients(where)]
-            victim = random.choice(victims) if victims else None
-            client = world.newcomer("mallory", gateways=where, device="web")
-            attackers.append(client)
-            nodes = [one.node for name, one in world.processes.items() if is_worker(name)]
-            frames = malicious_frames(
-                random, victim=victim, workers=nodes, shards=world.config.shards
-            )
-            world.after(_HELLO_MS, partial(self._send_all, injected, client, frames))
-            self._later(injected, _ATTACK_INTERVAL_MS, connect)
+            if not is_excused:
+                text = f"{machine} is switched off with a node or a file"
+                self.breaches.append(Breach(world.elapsed_ms, "late handover", text))
+            # It is lost like any other, and returns with its disk.
+            self.troubles.strike(machine, _REBOOT_MS)
+            world.after(_REBOOT_MS, partial(world.power_on, machine))
 
-        self._later(injected, 0, connect)
-        yield
-        for client in attackers:
-            client.vanish()
+        for machine in (one for one in machines if one not in world.off):
+            world.give_notice(machine, span_ms)
+            world.after(span_ms, partial(end, machine))
 
-    def _send_all(self, injected: Injected, client: Client, frames: list[str]) -> None:
-        injected.hits += len(frames) if client.link is not None else 0
-        for frame in frames:
-            self._world.say(client, frame, bye=False)
+    def _crash(self, seat: NodeName, period_ms: int, down_ms: int) -> None:
+        """Kill a process on whichever machine it runs by now."""
+        world = self._world
+        self.troubles.strike(world.place_of(world.processes[seat]), period_ms)
+        world.crash(seat, down_ms)
+
+    def _impair_frames(self, line: Line, machine: NodeName) -> None:
+        """Impair the frames to and from the seats that are at home on a machine."""
+        world, amount, seats = self._world, line.amount, node_seats(machine)
+        impairments: dict[str, Impairment] = {
+            "corrupt": Disturbed(Faults(corruption=amount)),
+            "duplicate": Disturbed(Faults(duplication=amount)),
+            "reorder": Disturbed(Faults(delay=_REORDERED, delay_ms=int(amount))),
+            "cut-gateway": network.Cut(),
+        }
+        impairment = impairments[line.verb]
+        seats = seats[:1] if line.verb == "cut-gateway" else seats
+        pairs = [(seat, peer) for seat in seats for peer in world.processes if peer not in seats]
+        world.network.impair(impairment, [*pairs, *((peer, seat) for seat, peer in pairs)])
+        world.after(self._span_ms(line), partial(world.network.repair, impairment))
+
+    def _harass(self, line: Line, machine: NodeName) -> None:
+        """Do what must cause no doubt at all."""
+        world, (gateway, worker) = self._world, node_seats(machine)
+        random = Random(f"{world.seed}/{line.text}/{machine}")
+        match line.verb:
+            case "clock":
+                world.set_clock(machine, ahead_ms=int(line.amount))
+                world.after(self._span_ms(line), partial(world.set_clock, machine, ahead_ms=0))
+            case "upgrade":
+                world.rollout(zone_of(machine)).restart()
+                self._record.upgrades.append((world.elapsed_ms, NEVER))
+            case "garbage":
+                send_garbage(world, gateway, self._span_ms(line), random)
+            case "poison" if worker in world.processes:
+                for peer in world.workers_of(zone_of(machine)):
+                    if peer.name != worker:
+                        send_poison(world, worker, peer.name, random.choice(_POISON_MS))
+            case "cut-devices":
+                for begin, end in line.spans:
+                    world.after(
+                        begin - line.at_ms, partial(self._cut_devices, machine, end - begin)
+                    )
+
+    def _cut_devices(self, machine: NodeName, span_ms: int) -> None:
+        world = self._world
+        gateways = [seat for seat in world.running if world.place_of(seat) == machine]
+        clients = [client for seat in gateways for client in seat.clients.values()]
+        clients = [client for client in clients if client.reachable]
+        for client in clients:
+            client.reachable = False
+            world.drop(client)
+
+        def end() -> None:
+            for client in clients:
+                client.reachable = True
+
+        world.after(span_ms, end)

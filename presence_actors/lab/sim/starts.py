@@ -30,9 +30,8 @@ from presence_actors.core.vocabulary import Intent
 from presence_actors.lab.sim.cluster.disks import File
 from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.plan import FaultKind, RunPlan, is_gateway
-from presence_actors.lab.sim.promise.plans import plan_of
-from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.plan import RunPlan, is_gateway, plan_of
+from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.verdict import Violation
 
 __all__ = ["STARTS", "Restartable", "Starts", "draw_starts"]
@@ -96,13 +95,12 @@ class Restartable(Machines):
         super()._start(name, first=first)
 
 
-class Starts(Scenario):
+class Starts(Run[Restartable]):
     """Plays the blackouts, and checks each start."""
 
     def __init__(self, plan: RunPlan) -> None:
-        spares = plan.pool and plan.pool - plan.workers
-        self._machines = Restartable(plan.config(), seed=plan.seed, spares=spares, log=self.log)
-        super().__init__(plan, self._machines)
+        super().__init__(plan)
+        self.world = Restartable(plan.config(), seed=plan.seed, spares=plan.spares, log=self.log)
         self._random = Random(f"{plan.seed}/starts")
         #: {hidden user: when that was confirmed}, unless an operator has given her up.
         self._confirmed: dict[UserId, int] = {}
@@ -111,7 +109,7 @@ class Starts(Scenario):
         self._checked: set[str] = set()
         self._writes, self._is_writing = 0, False
         self._cases: Counter[str] = Counter()
-        self._violation: Violation | None = None
+        self._found: Violation | None = None
         self.world.after(_STEP_MS, self._write)
 
     def steps(self) -> Iterator[int]:
@@ -120,8 +118,8 @@ class Starts(Scenario):
         self._is_writing = True
         yield from self._pass(3_000)
         for _ in range(_BLACKOUTS):
-            for machine in self._machines.absent.copy():
-                self._machines.join(machine)
+            for machine in self.world.absent.copy():
+                self.world.join(machine)
             yield from self._until_settled()
             yield from self._blackout()
 
@@ -133,24 +131,24 @@ class Starts(Scenario):
                 self._cases["opened replica"] += 1
                 if lost := [one for one in self._needed if self._lacks(replica, one)]:
                     self._fail("shown user", f"{replica.node} opens without {', '.join(lost)}")
-        return self._violation
+        return self._found
 
     def check_end(self) -> Violation | None:
         """Return a violation if the service has confirmed nothing."""
         if not self._cases["confirmed write"]:
             self._fail("no use", "no write was confirmed")
-        return self._violation
+        return self._found
 
-    def effects(self) -> list[tuple[str, int]]:
+    def effects(self) -> list[str]:
         """Return the blackouts."""
-        return [(FaultKind("restart-with-disk"), 0)] * self._cases["start"]
+        return ["power-off"] * self._cases["start"]
 
     def cases(self) -> dict[str, int]:
         """Return how often each check had something to evaluate."""
         return dict(self._cases)
 
     def _blackout(self) -> Iterator[int]:
-        world, random = self._machines, self._random
+        world, random = self.world, self._random
         self._is_writing = True
         yield from self._pass(random.randrange(3_000, 8_000))
         older = {one: self._copy_of(one) for one in world.sites}
@@ -204,7 +202,7 @@ class Starts(Scenario):
 
     def _trouble(self) -> Generator[int, None, NodeName | None]:
         """Begin a fault in half of the runs, and return the machine that it strikes."""
-        world, random = self._machines, self._random
+        world, random = self.world, self._random
         on = [one for one in world.sites_of("a") if one not in world.off]
         kind, span_ms = random.randrange(6), random.choice([0, 10_000, 70_000])
         if kind == 0:
@@ -227,17 +225,17 @@ class Starts(Scenario):
         random = self._random
         count = random.randint(0, len(machines)) if random.randrange(3) == 0 else 0
         spoiled = random.sample(machines, count)
-        for machine in self._machines.sites:
-            self._machines.disk_on[machine].full.clear()
+        for machine in self.world.sites:
+            self.world.disk_on[machine].full.clear()
         for machine in spoiled:
             folder = random.choice([{}, older[machine]])
             self.log(f"! the folder of {machine} is {'older' if folder else 'empty'}")
-            self._machines.disk_on[machine].files = folder
+            self.world.disk_on[machine].files = folder
         return spoiled
 
     def _return(self, *, has_loss: bool) -> Iterator[int]:
         """Bring all machines back. Only after the loss of a folder may an operator be needed."""
-        world = self._machines
+        world = self.world
         for machine in self._random.sample(world.absent, len(world.absent)):
             self.log(f"! {machine} returns")
             world.join(machine)
@@ -262,7 +260,7 @@ class Starts(Scenario):
 
         if (gateway := self._any_gateway()) is not None:
             for user in self._confirmed:
-                self._machines.tap_command(gateway, ReadIntent(user), partial(take, user))
+                self.world.tap_command(gateway, ReadIntent(user), partial(take, user))
         yield from self._pass(2_000)
         self._cases["read write"] += len(must_have)
         if lost := [one for one in must_have if one not in found]:
@@ -281,7 +279,7 @@ class Starts(Scenario):
 
     def _until_settled(self) -> Iterator[int]:
         """Wait until each machine has one node, and its files are handed over."""
-        world, calm_ms, places = self._machines, 0, list[NodeName]()
+        world, calm_ms, places = self.world, 0, list[NodeName]()
         for _ in range(2 * _RETURN_MS // _STEP_MS):
             places = sorted(world.place_of(one) for one in world.running if is_gateway(one.name))
             is_calm = places == sorted(world.sites) and world.supervisors[ZoneId("a")].step is None
@@ -304,16 +302,16 @@ class Starts(Scenario):
             self._writes += 1
             user = UserId(f"user{self._writes}")
             command = Choose(user, Intent(status="invisible"))
-            self._machines.tap_command(gateway, command, partial(take, user))
+            self.world.tap_command(gateway, command, partial(take, user))
         self.world.after(self._random.randrange(50, 700), self._write)
 
     def _any_gateway(self) -> Process | None:
-        gateways = (one for one in self._machines.running if is_gateway(one.name))
+        gateways = (one for one in self.world.running if is_gateway(one.name))
         ready = [one for one in gateways if one.gateway.ready]
         return self._random.choice(ready) if ready else None
 
     def _open_replicas(self) -> list[ReplicaMachine]:
-        workers = (one.worker for one in self._machines.running if not is_gateway(one.name))
+        workers = (one.worker for one in self.world.running if not is_gateway(one.name))
         shards = [*map(ShardId, range(self.world.config.shards))]
         replicas = (worker.replica(shard) for worker in workers for shard in shards)
         return [one for one in replicas if one is not None and one.is_ready]
@@ -332,7 +330,7 @@ class Starts(Scenario):
         """Return whether a gateway that has clients has long been served without a write."""
         if self._age_ms(user) < _DONE_WITHOUT_MS:
             return False
-        running = self._machines.running
+        running = self.world.running
         serving = {one.ticker for one in running if is_gateway(one.name) and one.gateway.ready}
         workers = (
             one.worker for one in running if not is_gateway(one.name) and one.ticker in serving
@@ -344,8 +342,8 @@ class Starts(Scenario):
         return self.world.elapsed_ms - self._confirmed[user]
 
     def _copy_of(self, machine: NodeName) -> _Folder:
-        return {name: one.copy() for name, one in self._machines.disk_on[machine].files.items()}
+        return {name: one.copy() for name, one in self.world.disk_on[machine].files.items()}
 
     def _fail(self, rule: str, what: str) -> None:
         at_ms = self.world.elapsed_ms
-        self._violation = self._violation or Violation(invariant=rule, at_ms=at_ms, what=[what])
+        self._found = self._found or Violation(invariant=rule, at_ms=at_ms, what=[what])

@@ -8,8 +8,8 @@ from functools import cache
 import pytest
 
 from examples.rivals import tables
-from presence_actors.lab.sim.partitions import TOPOLOGIES
-from presence_actors.lab.sim.plan_generator import SCENARIOS
+from presence_actors.lab.sim.cuts import TOPOLOGIES
+from presence_actors.lab.sim.draw import SCENARIOS
 from tests.command_line import run_here
 from tests.project_files import ROOT, markdown_files, name_of, python_files, report, text_of
 from tests.stories.node_stories import NODE_STORIES
@@ -86,7 +86,7 @@ def test_the_scenarios_and_topologies_that_are_named_exist() -> None:
     topologies = set(re.findall(r"`--topology ([a-z-]+)`", text))
     assert scenarios
     assert topologies
-    assert (scenarios - set(SCENARIOS), topologies - set(TOPOLOGIES)) == (set(), set())
+    assert (scenarios - {*SCENARIOS, "starts"}, topologies - set(TOPOLOGIES)) == (set(), set())
 
 
 def test_the_map_of_the_code_names_each_package() -> None:

@@ -17,6 +17,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.errors import Unavailable
 from presence_actors.lab.experiments.real.network import Machine
+from presence_actors.lab.sim.plan import ROOMS
 from presence_actors.lab.sim.promise.judge import (
     ALL,
     FRESH_MS,
@@ -34,7 +35,6 @@ from presence_actors.lab.sim.promise.judge import (
     Stay,
     look_of,
 )
-from presence_actors.lab.sim.promise.plans import ROOMS
 from presence_actors.lab.sim.promise.workload import (
     StockMembers,
     show_client,

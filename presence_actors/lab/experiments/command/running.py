@@ -22,7 +22,8 @@ from msgspec.structs import replace
 from presence_actors.cli.output import say, warn
 from presence_actors.cli.quantities import span_text
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.lab.bench.meters import commit_of, cores
+from presence_actors.lab.bench.meters import cores
+from presence_actors.lab.commits import commit_of
 from presence_actors.lab.experiments.command import printing
 from presence_actors.lab.experiments.command.parameters import command_line
 from presence_actors.lab.experiments.command.printing import TrialProgress

@@ -11,15 +11,27 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import partial
+from itertools import count
 from random import Random
-from typing import Final
+from typing import Final, Self
+
+import msgspec
 
 from presence_actors.actors.control.fitness import Fitness
 from presence_actors.actors.control.reconciler import Removal
 from presence_actors.actors.directory import Machine
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
-from presence_actors.core.effects import Answer, CloseClient, CommandResult, Deliver, GatewayEffect
+from presence_actors.core.effects import (
+    Answer,
+    CloseClient,
+    CommandResult,
+    Deliver,
+    GatewayEffect,
+    Mark,
+    PassOn,
+    WorkerEffect,
+)
 from presence_actors.core.events import (
     ActRequested,
     ClientDisconnected,
@@ -42,8 +54,10 @@ from presence_actors.core.ids import (
     zone_of,
 )
 from presence_actors.core.instants import Now
+from presence_actors.core.messages import Said
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Hello, ServerMessage
+from presence_actors.errors import RemoteProtocolError
 from presence_actors.lab.fault_language import NEVER, Line, read_lines
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.cluster.disks import Disks, as_strays
@@ -52,7 +66,7 @@ from presence_actors.lab.sim.cluster.process import Process, Ticker
 from presence_actors.lab.sim.cluster.supervisors import Hosts
 from presence_actors.lab.sim.cluster.tcp import LinkFault, Tcp
 from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan import node_seats
+from presence_actors.lab.sim.plan import RunPlan, node_seats
 from presence_actors.lab.sim.shape import SimConfig
 
 __all__ = ["RETRY_MS_MAX", "Fate", "Machines"]
@@ -66,10 +80,15 @@ _START_MS: Final = (300, 3_000)
 #: How long a machine of a pool takes to pass its check, warm or cold.
 _CHECK_MS: Final = (2_000, 2_000, 40_000)
 _WAKING_MS: Final = 1_000
+#: The ids of listeners lie above those of all other connections and requests.
+_LISTENER_MIN: Final = 1 << 40
 #: An overloaded gateway tells a client to try again within this time.
 RETRY_MS_MAX: Final = 10_000
 #: The share of users that it admits nevertheless.
 _ADMITTED: Final = 0.3
+
+#: What a gateway sends to one connection, or in answer to one request.
+Output = ServerMessage | Said | Mark | CloseClient | Answer | CommandResult
 
 
 class Fate(IntEnum):
@@ -298,6 +317,11 @@ class Machines(World):
         self.taps: dict[ConnectionId, Callable[[ServerMessage | None], None]] = {}
         self._queries: dict[RequestId, Callable[[Answer], None]] = {}
         self._commands: dict[RequestId, Callable[[CommandResult], None]] = {}
+        #: {connection or request: what gets its output at the moment of sending}.
+        self.listeners: dict[int, Callable[[Output], None]] = {}
+        self._listener_ids = count(_LISTENER_MIN)
+        #: Called before anything leaves a worker.
+        self.before_output: Callable[[Process], None] | None = None
         #: Called after processes have ended, stalled or woken.
         self.on_change: Callable[[], None] = lambda: None
         #: Called as Ray ends the processes of a machine that joins again.
@@ -306,6 +330,12 @@ class Machines(World):
             config, seed=seed, zones=tuple(zones), check_every=500, encode_every=50, disks=True
         )
         self.after(_ROUND_MS, self._round)
+
+    @classmethod
+    def of(cls, plan: RunPlan, log: Callable[[str], None] = lambda _: None) -> Self:
+        """Return the running machines of a plan."""
+        config = plan.config(has_webhook=True)
+        return cls(config, seed=plan.seed, zones=plan.zones, spares=plan.spares, log=log)
 
     def sites_of(self, zone: str) -> list[NodeName]:
         """Return the machines of a zone, its head first."""
@@ -352,6 +382,11 @@ class Machines(World):
         request = RequestId(next(self._requests))
         self._commands[request] = receiver
         self.submit(gateway, ActRequested(request, Namespace("default"), command))
+
+    def listen(self, listener: Callable[[Output], None]) -> int:
+        """Return the id for a connection or request. Once its listener is gone, output is lost."""
+        self.listeners[number := next(self._listener_ids)] = listener
+        return number
 
     # Faults.
 
@@ -537,6 +572,7 @@ class Machines(World):
             and isinstance(event, ClientSent)
             and isinstance(event.message, Hello)
             and event.connection not in self.taps
+            and event.connection < _LISTENER_MIN
             and self._turns_away(process, event.connection, event.message)
         ):
             return
@@ -595,14 +631,40 @@ class Machines(World):
             link, newest = (here, self._places[receiver.node]), self.processes[sender.name]
             if self.tcp.is_open(link, sender.node, receiver.node, newest.node):
                 self._trace.note(self.elapsed_ms, to, frame.trace)
-                event = MessagesReceived(sender.node, frame.read())
+                try:
+                    event = MessagesReceived(sender.node, self.network.read(sender.name, to, frame))
+                except RemoteProtocolError:
+                    return  # The decoder has refused a corrupted frame.
                 if (delay_ms := self.tcp.delay_ms(link)) is not None:
                     self.after(delay_ms, partial(self._post, receiver, event))
                 else:
                     self._post(receiver, event)
                 return
 
+    def _carry_out_for_worker(self, process: Process, effect: WorkerEffect) -> None:
+        if self.before_output is not None:
+            self.before_output(process)
+        super()._carry_out_for_worker(process, effect)
+
+    def _tell_listeners(self, effect: GatewayEffect) -> None:
+        outputs: list[tuple[int, Output]] = []
+        if isinstance(effect, Deliver | PassOn):
+            frame = effect.said if isinstance(effect, PassOn) else effect.message
+            outputs = [(connection, frame) for connection in effect.connections]
+        elif isinstance(effect, Mark | CloseClient):
+            outputs = [(effect.connection, effect)]
+        elif isinstance(effect, Answer | CommandResult):
+            outputs = [(effect.request, effect)]
+        for to, output in outputs:
+            if (listener := self.listeners.get(to)) is not None:
+                self._trace.note(self.elapsed_ms, str(to), msgspec.msgpack.encode(output))
+                listener(output)
+
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
+        if self.listeners:
+            self._tell_listeners(effect)
+        if isinstance(effect, Answer | CommandResult) and effect.request >= _LISTENER_MIN:
+            return
         if isinstance(effect, Deliver):
             for receiver in filter(None, map(self.taps.get, effect.connections)):
                 self.after(1, partial(receiver, effect.message))

@@ -10,12 +10,12 @@ from crdt import KeyHasher
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import GatewayEvent, WorkerEvent
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
+from presence_actors.core.ids import ConnectionId, NodeId, NodeName, is_worker, name_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.lab.sim.cluster.client import Client
-from presence_actors.lab.sim.plan import is_worker, node_seats
+from presence_actors.lab.sim.plan import node_seats
 
 __all__ = ["INSTANT_START", "Process", "Ticker", "WallClocks", "Zombies", "new_machine", "seats_of"]
 

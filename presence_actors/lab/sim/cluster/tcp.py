@@ -87,6 +87,12 @@ class Tcp:
         """Return whether two machines are cut apart in neither direction."""
         return (one, other) not in self.cuts and (other, one) not in self.cuts
 
+    def is_timely(self, one: str, other: str) -> bool:
+        """Return whether no fault drops or holds up the frames between two machines."""
+        now, links = self._world.elapsed_ms, ((one, other), (other, one))
+        is_late = any(self._slowed.get(to) or self._arrivals_ms.get(to, -1) >= now for to in links)
+        return self.are_linked(one, other) and not is_late
+
     def is_open(self, link: _Link, sender: NodeId, receiver: NodeId, newest: NodeId) -> bool:
         """Return whether a frame passes. That needs both ways, and the `newest` of a name wins."""
         now, until = self._world.elapsed_ms, self._open_until

@@ -1,5 +1,4 @@
-"""The scenario `permissions`: who may see whom changes at random, and an oracle judges each frame.
+"""The guests of a run: a tenant whose tokens, permits, blocks and revocations keep changing.
 
-Start with `scenario`. The `oracle` uses no code of the gateway. Its truth is what the workload has
-issued and what the replicas store.
+`guests` drives its `watchers`, and the `oracle` judges each frame that they are sent.
 """

@@ -10,12 +10,12 @@ A replica of another zone counts only after 5 s without faults. The oracle also 
 - As after a goodbye, a resumed diff may name the entry of an invisible user that the watcher
   missed, if the entry is older than the binding intent.
 - Until the end, a count is only compared with the visible users that have ever joined the room.
-- An entry that a credential has kept visible lasts for 5 s beyond a permit's expiry, and 10 s
-  beyond a token's. After a fault it may last 30 s, since its holder may have died. Until the end,
-  no revocation counts for this.
+- An entry that a credential has kept visible lasts for 5 s beyond its expiry, and after a token's
+  for the grace period too. After a fault it may last as long as the clients of a dead gateway are
+  awaited. Until the end, no revocation counts for this.
 - A watcher may see the last-seen time that a block has stored for it, even if that is private.
 
-A failure of this scenario names one of these invariants:
+A failure names one of these invariants:
 
 * P1: Nothing is watched, joined or broadcast that the device's credentials never allowed.
 * P2: A credential allows nothing once it is replaced, has expired, or is revoked by a binding rule.
@@ -29,6 +29,7 @@ A failure of this scenario names one of these invariants:
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from itertools import product
 from random import Random
 from typing import Final
 
@@ -36,37 +37,21 @@ from crdt import Key, Row
 from crdt.rows import order_of
 from presence_actors.core.entries import IntentStatus
 from presence_actors.core.grants import Action, Grants, Names, Permit
-from presence_actors.core.ids import Namespace, NodeName, ShardId, UserId, room_name, zone_of
+from presence_actors.core.ids import Namespace, NodeName, ShardId, Topic, UserId, room_name, zone_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared import rules
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Count, Entry, Identity, Leave, StatusFrame, UserStatus
+from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.cluster.world import World
-from presence_actors.lab.sim.plan import is_gateway, is_worker
+from presence_actors.lab.sim.plan import is_gateway
 from presence_actors.lab.sim.verdict import Violation
-
-__all__ = [
-    "NAMESPACE",
-    "PROMISED_MS",
-    "ROOMS",
-    "ROOM_NAMES",
-    "USERS",
-    "USER_NAMES",
-    "Access",
-    "Credential",
-    "Issuer",
-    "Oracle",
-    "StoredRules",
-    "block_key",
-    "intent_key",
-    "privacy_key",
-]
 
 # Tokens and permits. What they open is decided without `core.grants`.
 
-NAMESPACE: Final = Namespace("default")
+NAMESPACE: Final = Namespace("guests")
 USERS: Final = ("ann", "bob", "team:cy", "team:dan")
 ROOMS: Final = ("room:team:a", "room:team:b", "room:news")
 
@@ -242,14 +227,16 @@ class _Replica:
 
 
 class StoredRules:
-    """Reads the durable maps of all replicas."""
+    """Reads the guests' records at all replicas, and follows who can reach which."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Machines) -> None:
         self._world = world
-        self._workers = [name for name in world.processes if is_worker(name)]
-        self._gateways = [name for name in world.processes if is_gateway(name)]
-        #: {worker: its incarnation, and its replica of each shard}.
-        self._replicas: dict[NodeName, tuple[Process, list[_Replica]]] = {}
+        #: {live worker: its replica of each shard}.
+        self._replicas: dict[Process, dict[ShardId, _Replica]] = {}
+        self._topics: dict[ShardId, list[Topic]] = {}
+        for user in (*USERS, rules.ALL):
+            topic = Topic(rules.rule_key(NAMESPACE, user, rules.REVOKED)[0])
+            self._topics.setdefault(shard_of(topic, shards=world.config.shards), []).append(topic)
         #: Per key, the greatest record that any replica has ever stored: of those that restrict,
         #: and of those that lift.
         self.strictest: dict[Key, Row] = {}
@@ -259,49 +246,51 @@ class StoredRules:
         #: The key of each block that was ever stored, with the last-seen time that it shows.
         self.goodbyes: set[tuple[Key, int | None]] = set()
         self._known: set[tuple[Key, int, int]] = set()
-        #: The last time that a process was paused, that a gateway could not reach a worker, and
-        #: that anything in the cluster was disturbed.
-        self._paused_ms: dict[NodeName, int] = {}
-        self._separated_ms: dict[tuple[NodeName, NodeName], int] = {}
+        #: The last time that a process was paused, and that anything in the cluster was disturbed.
+        self._paused_ms: dict[Process, int] = {}
         self._disturbed_ms = 0
+        #: The (gateway, worker) that the supervisor has had time to tell of each other.
+        self._acquainted: set[tuple[Process, Process]] = set()
+        #: {(gateway, worker): since when the one reaches the other}.
+        self._linked_ms: dict[tuple[Process, Process], int] = {}
 
-    def observe(self) -> None:
+    def observe(self, *, is_faulty: bool) -> None:
         """Record the present state of processes and links."""
         world, now_ms = self._world, self._world.elapsed_ms
-        for name, process in world.processes.items():
-            if process.inbox is not None:
-                self._paused_ms[name] = now_ms
-            if process.inbox is not None or not process.alive:
-                self._disturbed_ms = now_ms
-        if world.network.cuts != frozenset():
+        self._paused_ms |= {seat: now_ms for seat in world.running if seat.inbox is not None}
+        if is_faulty:
             self._disturbed_ms = now_ms
-            for gateway in self._gateways:
-                for worker in self._workers:
-                    is_impaired = world.network.is_impaired
-                    if is_impaired(gateway, worker) or is_impaired(worker, gateway):
-                        self._separated_ms[gateway, worker] = now_ms
-        for worker in self._workers:
-            self.read(world.processes[worker])
+        gateways = [seat for seat in world.running if is_gateway(seat.name)]
+        workers = [seat for seat in world.running if not is_gateway(seat.name)]
+        pairs = [pair for pair in product(gateways, workers) if self._are_linked(pair)]
+        self._linked_ms = {pair: self._linked_ms.get(pair, now_ms) for pair in pairs}
+        self._replicas = {worker: self._replicas.get(worker, {}) for worker in workers}
+        for worker in workers:
+            self.read(worker)
+
+    def _are_linked(self, pair: tuple[Process, Process]) -> bool:
+        world, (gateway, worker) = self._world, pair
+        if all(map(world.answers_supervisor, pair)):
+            self._acquainted.add(pair)
+        return (
+            pair in self._acquainted
+            and all(world.processes[seat.name] is seat for seat in pair)
+            and world.tcp.is_timely(*map(world.place_of, pair))
+            and not world.network.is_impaired(gateway.name, worker.name)
+        )
 
     def read(self, worker: Process) -> None:
         """Read the replicas of a worker that have changed."""
-        machine = worker.machine
-        if not isinstance(machine, WorkerMachine):
-            return
-        known = self._replicas.get(worker.name)
-        if known is None or known[0] is not worker:
-            known = (worker, [_Replica() for _ in range(self._world.config.shards)])
-            self._replicas[worker.name] = known
-        for shard, state in enumerate(known[1]):
-            replica = machine.replica(ShardId(shard))
-            if replica is None:
+        states = self._replicas.setdefault(worker, {})
+        for shard, topics in self._topics.items():
+            if (replica := worker.worker.replica(shard)) is None:
+                states.pop(shard, None)
                 continue
-            durable = replica.maps()[1]
+            durable, state = replica.maps()[DURABLE], states.setdefault(shard, _Replica())
             if durable.log_position != state.position:
                 state.position = durable.log_position
-                state.restrictions = self._restrictions(
-                    worker.name, list(durable.all_rows()), state
-                )
+                rows = [row for topic in topics for row in durable.topic_rows(topic)]
+                state.restrictions = self._restrictions(worker.name, rows, state)
 
     def _restrictions(
         self, worker: NodeName, rows: list[Row], before: _Replica
@@ -326,15 +315,15 @@ class StoredRules:
                 _keep_greatest(self.lifted, row)
         return found
 
-    def has_run(self, name: NodeName) -> bool:
+    def has_run(self, process: Process) -> bool:
         """Return whether a process has not been paused for `PROMISED_MS`."""
-        return self._is_long_ago(self._paused_ms.get(name))
+        return self._is_long_ago(self._paused_ms.get(process))
 
     def is_calm_for(self, span_ms: int) -> bool:
         """Return whether nothing in the cluster has been disturbed for so long."""
         return self._world.elapsed_ms - self._disturbed_ms > span_ms
 
-    def binding(self, gateway: NodeName, key: Key) -> Restriction | None:
+    def binding(self, gateway: Process, key: Key) -> Restriction | None:
         """Return the greatest restriction under a key that binds a gateway."""
         if key not in self.strictest or not self.has_run(gateway):
             return None
@@ -347,20 +336,21 @@ class StoredRules:
                     found = one
         return found
 
-    def versions(self, key: Key) -> list[tuple[NodeName, list[Restriction]]]:
+    def versions(self, key: Key) -> list[tuple[Process, list[Restriction]]]:
         """Return the live workers that store a restriction under a key, each with its versions."""
         return [
-            (name, replica.restrictions[key])
-            for name, (worker, replicas) in self._replicas.items()
-            for replica in replicas
+            (worker, replica.restrictions[key])
+            for worker, replicas in self._replicas.items()
+            for replica in replicas.values()
             if worker.alive and key in replica.restrictions
         ]
 
-    def _reaches(self, gateway: NodeName, worker: NodeName) -> bool:
-        if zone_of(gateway) != zone_of(worker):
+    def _reaches(self, gateway: Process, worker: Process) -> bool:
+        if zone_of(gateway.name) != zone_of(worker.name):
             # A gateway has no link to another zone, but gossip carries rules there in a calm.
             return self._is_long_ago(self._disturbed_ms)
-        return self.has_run(worker) and self._is_long_ago(self._separated_ms.get((gateway, worker)))
+        linked_ms = self._linked_ms.get((gateway, worker), self._world.elapsed_ms)
+        return self.has_run(worker) and self._is_long_ago(linked_ms)
 
     def _is_long_ago(self, at_ms: int | None) -> bool:
         return at_ms is None or self._world.elapsed_ms - at_ms > PROMISED_MS
@@ -386,8 +376,6 @@ _HIDDEN: Final = "P3"
 _LAST_SEEN: Final = "P4"
 #: A gateway needs no replica to notice an expiry, so it gets less time than for a rule.
 _EXPIRY_MS: Final = 500
-#: The entries of a holder that has died are gone after this time without a fault.
-_ORPHAN_MS: Final = 30_000
 
 
 def block_key(hidden: str, watcher: str) -> Key:
@@ -411,7 +399,7 @@ class Access:
 
     name: str
     user: str
-    gateway: NodeName
+    gateway: Process
     #: The last token replaces the others.
     tokens: list[Credential]
     permits: list[Credential]
@@ -431,7 +419,7 @@ class _Membership:
 class Oracle:
     """Keeps the first violation, and counts what it has judged."""
 
-    world: World
+    world: Machines
     stored: StoredRules
     violation: Violation | None = None
     coverage: Counter[str] = field(default_factory=Counter)
@@ -521,9 +509,10 @@ class Oracle:
 
     def _may_be_visible(self, ref: str) -> bool:
         # The session of an expired token has its grace period, like any other.
+        knobs, wall = self.world.config.knobs, self.world.now.wall
         return any(
-            self.world.now.wall - one.expires <= PROMISED_MS * (1 if one.is_permit else 2)
-            or not self.stored.is_calm_for(_ORPHAN_MS)
+            wall - one.expires <= PROMISED_MS + (0 if one.is_permit else knobs.grace_connection_ms)
+            or not self.stored.is_calm_for(knobs.lost_grace_ms + PROMISED_MS)
             for one in self._visible_by(ref)
         )
 
@@ -637,7 +626,7 @@ class Oracle:
             self.coverage["frames that only a permit allowed"] += 1
         if any(self.hiding(access, user) is not None for user in USERS):
             self.coverage["frames while a user was hidden from the watcher"] += 1
-            if self.world.network.cuts:
+            if self.world.tcp.cuts:
                 self.coverage["frames while a user was hidden, in a partition"] += 1
 
     def _judge_entry(self, access: Access, user: str, ref: str, sent: object) -> None:
@@ -654,4 +643,4 @@ class Oracle:
             self.coverage["leaves of invisible users"] += 1
 
     def _object(self, access: Access, invariant: str, sent: object, reason: str) -> None:
-        self.report(invariant, f"{access.gateway} sent {access.name} {sent}, but {reason}")
+        self.report(invariant, f"{access.gateway.name} sent {access.name} {sent}, but {reason}")

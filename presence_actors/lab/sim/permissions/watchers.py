@@ -10,21 +10,11 @@ from itertools import count
 from random import Random
 from typing import Final
 
-import msgspec
-
 from presence_actors.core.effects import (
     Answer,
     CloseClient,
-    CommandResult,
-    Deliver,
-    GatewayEffect,
-    LimitReached,
     Mark,
-    PassOn,
-    PingSocket,
-    Send,
     TopicAnswer,
-    WorkerEffect,
 )
 from presence_actors.core.entries import checksum_of, entry_ref
 from presence_actors.core.events import (
@@ -53,7 +43,6 @@ from presence_actors.core.vocabulary import (
     KeyRange,
     Listen,
     Quality,
-    ServerMessage,
     Set,
     Snap,
     StatusFrame,
@@ -63,8 +52,8 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
     Welcome,
 )
+from presence_actors.lab.sim.cluster.machines import Machines, Output
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.permissions.oracle import (
     NAMESPACE,
     ROOMS,
@@ -74,60 +63,7 @@ from presence_actors.lab.sim.permissions.oracle import (
     Issuer,
     Oracle,
 )
-from presence_actors.lab.sim.plan import Persona, RunPlan
-
-__all__ = ["Output", "Poller", "Subscriber", "TappedWorld", "Watcher"]
-
-
-#: What a gateway sends to one connection, or in answer to one request.
-Output = ServerMessage | Said | Mark | CloseClient | Answer | CommandResult
-
-
-class TappedWorld(World):
-    """Passes a gateway's output to its receiver at the moment of sending."""
-
-    def __init__(self, plan: RunPlan) -> None:
-        self.seed = plan.seed
-        #: {connection or request: the receiver of its output}. Other output is lost.
-        self.receivers: dict[int, Callable[[Output], None]] = {}
-        #: Called before anything leaves a worker.
-        self.before_output: Callable[[Process], None] | None = None
-        super().__init__(plan.config(), seed=plan.seed, zones=tuple(plan.zones), disks=plan.disks)
-
-    def new_connection(self, receiver: Callable[[Output], None]) -> ConnectionId:
-        """Return the id for a connection."""
-        return ConnectionId(self.new_request(receiver))
-
-    def new_request(self, receiver: Callable[[Output], None]) -> RequestId:
-        """Return the id for an HTTP request."""
-        request = RequestId(next(self._requests))
-        self.receivers[request] = receiver
-        return request
-
-    def _carry_out_for_worker(self, process: Process, effect: WorkerEffect) -> None:
-        if self.before_output is not None:
-            self.before_output(process)
-        super()._carry_out_for_worker(process, effect)
-
-    def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
-        if isinstance(effect, Send | PingSocket | LimitReached):
-            super()._carry_out(process, effect)
-        elif isinstance(effect, Deliver | PassOn):
-            for connection in list(effect.connections):
-                self._hand(
-                    connection, effect.said if isinstance(effect, PassOn) else effect.message
-                )
-        elif isinstance(effect, Mark | CloseClient):
-            self._hand(effect.connection, effect)
-        else:
-            self._hand(effect.request, effect)
-
-    def _hand(self, to: int, output: Output) -> None:
-        receiver = self.receivers.get(to)
-        if receiver is not None:
-            self._trace.note(self.elapsed_ms, str(to), msgspec.msgpack.encode(output))
-            receiver(output)
-
+from presence_actors.lab.sim.plan import Persona
 
 _RANGES: Final = (KeyRange(end="c"), KeyRange(start="b", end="team:d"), KeyRange(start="t"))
 #: The shares of subscriptions that ask for counts, and for a range of users.
@@ -173,7 +109,7 @@ class Watcher:
     """One device with its credentials and its local state."""
 
     def __init__(
-        self, persona: Persona, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
+        self, persona: Persona, world: Machines, oracle: Oracle, log: Callable[[str], None]
     ) -> None:
         self.persona = persona
         self.name = f"{persona.user}/{persona.index}"
@@ -244,7 +180,7 @@ class Poller(Watcher):
     """Watches by HTTP queries, which wait for changes since a cursor."""
 
     def __init__(
-        self, persona: Persona, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
+        self, persona: Persona, world: Machines, oracle: Oracle, log: Callable[[str], None]
     ) -> None:
         super().__init__(persona, world, oracle, log)
         #: {topic: its last query}. The answers to earlier ones are lost.
@@ -253,9 +189,9 @@ class Poller(Watcher):
 
     def query(self, topic: str, gateway: Process, *, wait_ms: int) -> None:
         """Query a room or a user."""
-        access = Access(self.name, self.persona.user, gateway.name, [self.token], [*self.permits])
-        self._world.receivers.pop(self._queries.get(topic, 0), None)
-        request = self._world.new_request(partial(self._receive, access, topic))
+        access = Access(self.name, self.persona.user, gateway, [self.token], [*self.permits])
+        self._world.listeners.pop(self._queries.get(topic, 0), None)
+        request = RequestId(self._world.listen(partial(self._receive, access, topic)))
         self._queries[topic] = request
         room = self.rooms.get(topic)
         event = QueryReceived(
@@ -305,7 +241,7 @@ class Subscriber(Watcher):
     """Watches all rooms and users over an event stream, or over a socket, which also writes."""
 
     def __init__(
-        self, persona: Persona, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
+        self, persona: Persona, world: Machines, oracle: Oracle, log: Callable[[str], None]
     ) -> None:
         super().__init__(persona, world, oracle, log)
         self.is_socket = persona.device == "socket"
@@ -317,6 +253,8 @@ class Subscriber(Watcher):
         self.session: SessionId | None = None
         #: The rooms that the device wants to be in.
         self.joined = dict.fromkeys(ROOMS if self.is_socket else ())
+        #: {room: the meta that the device has last written there}.
+        self.metas: dict[str, dict[str, object]] = {}
         #: {the number of a broadcast that it has received: whether that named its sender}.
         self.broadcasts: dict[int, bool] = {}
         self._resume = 0
@@ -331,8 +269,8 @@ class Subscriber(Watcher):
 
     def connect(self, gateway: Process) -> None:
         """Open a connection, and resume the session and the subscriptions."""
-        access = Access(self.name, self.persona.user, gateway.name, [self.token], self.permits)
-        connection = self._world.new_connection(self._receive)
+        access = Access(self.name, self.persona.user, gateway, [self.token], self.permits)
+        connection = ConnectionId(self._world.listen(self._receive))
         link = _Link(connection, gateway, access, self._world.elapsed_ms)
         self.link = link
         self.log(f"connects to {gateway.name} with {self.token.id}")
@@ -378,7 +316,7 @@ class Subscriber(Watcher):
                 self._subscribe(topic)
         for room in ROOMS if self.is_socket else ():
             self.send(Listen(topic=room, id=next(self._ids)))
-            self.write(room, {})
+            self.write(room, self.metas.get(room, {}))
 
     def write(self, room: str, meta: dict[str, object]) -> None:
         """Join or leave a room, as `joined` says."""
@@ -386,6 +324,7 @@ class Subscriber(Watcher):
             return
         if room in self.joined:
             self._oracle.note_join(self.link.access, room, self.ref_in(room))
+            self.metas[room] = meta
             self.send(Set(id=next(self._ids), topic=room, meta=meta))
         else:
             self.send(Unset(id=next(self._ids), topic=room))
@@ -432,7 +371,7 @@ class Subscriber(Watcher):
         self.send(Sub(id=topic, topics=[topic], cursor=cursor, counts=room.counts, keys=room.keys))
 
     def _unlink(self, link: _Link, *, ends_session: bool) -> None:
-        del self._world.receivers[link.id]
+        del self._world.listeners[link.id]
         self.link = None
         if ends_session:
             self.session = None

@@ -1,4 +1,4 @@
-"""The backend of the scenario `promise` that sets and cancels triggers, and gets their webhooks.
+"""A backend that sets and cancels triggers, and gets their webhooks.
 
 In every second plan it is slow for a while, just as a crowd of triggers falls due.
 """
@@ -15,9 +15,8 @@ from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import RequestId, UserId
 from presence_actors.lab.sim.cluster.machines import Machines
-from presence_actors.lab.sim.plan import RunPlan, is_gateway
+from presence_actors.lab.sim.plan import RunPlan, ends_ms
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, STATUS, Record, Trigger
-from presence_actors.lab.sim.promise.plans import ends_ms
 
 __all__ = ["Grants"]
 
@@ -140,7 +139,7 @@ class Grants:
             else:
                 trigger.confirmed = world.elapsed_ms
         elif trigger.accepted == NEVER:
-            gateway = self._random.choice([*filter(is_gateway, self._plan.hosts)])
+            gateway = self._random.choice(self._plan.gateways)
             request = world.act(gateway, command, namespace)
             world.after(_PATIENCE_MS, partial(self._call, namespace, command, request))
 

@@ -1,4 +1,4 @@
-"""The watcher of a group in the scenario `promise`."""
+"""The watcher of a group."""
 
 from collections import Counter
 from functools import partial
@@ -15,8 +15,8 @@ from presence_actors.core.shared.groups import group_topic
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.vocabulary import GroupCounts, Members, ServerMessage, Sub, Window
 from presence_actors.errors import InvariantBroken
+from presence_actors.lab.sim.plan import ROOMS
 from presence_actors.lab.sim.promise.judge import STATUS, Interface, Look, Screen, look_of
-from presence_actors.lab.sim.promise.plans import ROOMS
 from presence_actors.lab.sim.promise.workload import Tapped
 
 __all__ = ["MemberList"]

@@ -22,7 +22,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, u
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Fate, Machines
 from presence_actors.lab.sim.cluster.process import Process
-from presence_actors.lab.sim.plan import RunPlan, is_gateway
+from presence_actors.lab.sim.plan import ROOMS, RunPlan, is_gateway, machines_of
 from presence_actors.lab.sim.promise.judge import (
     ALL,
     CERTAIN_MS,
@@ -33,7 +33,6 @@ from presence_actors.lab.sim.promise.judge import (
     Cut,
     Record,
 )
-from presence_actors.lab.sim.promise.plans import ROOMS, machines_of
 
 __all__ = ["Troubles"]
 

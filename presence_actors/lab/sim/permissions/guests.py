@@ -1,4 +1,4 @@
-"""Lets each device act at random: watch, write, reconnect, and have its app server change rules.
+"""Lets each guest act at random: watch, write, reconnect, and have its app server change rules.
 
 A device draws from its own generator, so a run with fewer devices keeps the actions of the rest.
 """
@@ -10,7 +10,6 @@ from random import Random
 from typing import Final
 
 from crdt import Key
-from presence_actors.config import Knobs
 from presence_actors.core.commands import (
     Choose,
     Command,
@@ -22,86 +21,28 @@ from presence_actors.core.commands import (
 )
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested, ClientCaughtUp, ClientLagging
-from presence_actors.core.ids import UserId
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.ids import RequestId, UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.shared import rules
 from presence_actors.core.vocabulary import Intent, Ping
+from presence_actors.lab.sim.cluster.machines import Machines, Output
 from presence_actors.lab.sim.cluster.process import Process
+from presence_actors.lab.sim.permissions.completeness import missing_broadcasts, wrong_views
 from presence_actors.lab.sim.permissions.oracle import (
     NAMESPACE,
+    PROMISED_MS,
     ROOM_NAMES,
     ROOMS,
     USER_NAMES,
     USERS,
     Oracle,
+    StoredRules,
     block_key,
     privacy_key,
 )
-from presence_actors.lab.sim.permissions.watchers import (
-    Output,
-    Poller,
-    Subscriber,
-    TappedWorld,
-    Watcher,
-)
-from presence_actors.lab.sim.plan import Behaviour, FaultKind, Persona, RunPlan, is_gateway
-
-__all__ = ["FAULT_KINDS", "KNOBS", "PERMISSIONS", "Workload", "draw_watchers"]
-
-# The plan: faults, settings and devices.
-
-PERMISSIONS: Final = "permissions"
-FAULT_KINDS: Final = (
-    FaultKind.CUT,
-    FaultKind.FLAP,
-    FaultKind.STAGED,
-    FaultKind.CLOG,
-    FaultKind.CRASH,
-    FaultKind.ROLLING,
-    FaultKind.GATEWAY_CRASH,
-    FaultKind.PAUSE,
-    FaultKind.RESTART,
-    FaultKind.OLD_DISK,
-)
-#: The promise of 5 s needs the default beats and gossip. Leases and grace periods are short.
-KNOBS: Final = Knobs(
-    heartbeat_ms=2_500,
-    client_lease_ms=5_000,
-    grace_connection_ms=3_000,
-    grace_gateway_ms=4_000,
-    unreachable_ms_max=10_000,
-    interest_linger_ms=2_000,
-    horizon_ms=40_000,
-    drift_ms_max=500,
-    reconnect_jitter_ms=500,
-    reconnect_ms_max=500,
-)
-
-
-def draw_watchers(plan: RunPlan, random: Random) -> list[Persona]:
-    """Draw a socket for each user, and a further socket, an event stream and a poller.
-
-    With every third seed, some credentials of each device keep its user visible in two rooms.
-    """
-    visible, rooms = Random(f"{plan.seed}/visible"), 2 if plan.seed % 3 == 1 else 0
-    gateways = [name for name in plan.hosts if is_gateway(name)]
-    devices = [(user, "socket") for user in USERS]
-    devices += [(random.choice(USERS), kind) for kind in ("socket", "stream", "poller")]
-    random.shuffle(devices)
-    return [
-        Persona(
-            index=index,
-            user=user,
-            behaviour=Behaviour.WATCHER,
-            device=kind,
-            gateways=random.sample(gateways, random.randint(1, len(gateways))),
-            arrives_ms=random.randrange(3_000),
-            pace_ms=random.choice([400, 800, 1_500]),
-            visible_in=visible.sample(ROOMS, rooms),
-        )
-        for index, (user, kind) in enumerate(devices)
-    ]
-
+from presence_actors.lab.sim.permissions.watchers import Poller, Subscriber, Watcher
+from presence_actors.lab.sim.plan import Persona, RunPlan, is_gateway
+from presence_actors.lab.sim.verdict import Violation
 
 # The app server.
 
@@ -122,7 +63,7 @@ class AppServer:
     The oracle takes the rules from the replicas. These checks tie the replicas to the workload.
     """
 
-    def __init__(self, world: TappedWorld, oracle: Oracle) -> None:
+    def __init__(self, world: Machines, oracle: Oracle) -> None:
         self._world = world
         self._oracle = oracle
         #: {switch: the calls that lift it}.
@@ -135,7 +76,7 @@ class AppServer:
         call = _Call(command, world.elapsed_ms, world.now.wall)
         for key in () if is_on else keys:
             self._lifts.setdefault(key, []).append(call)
-        request = world.new_request(partial(self._receive, call))
+        request = RequestId(world.listen(partial(self._receive, call)))
         world.submit(gateway, ActRequested(request, NAMESPACE, command))
 
     def check_lifts(self) -> None:
@@ -218,35 +159,72 @@ _CALM_PACE_MS: Final = 3_000
 _WAITS_MS: Final = (0, 0, 2_000, 12_000)
 
 
-class Workload:
-    """Drives the devices of a plan."""
+def _draw_guests(plan: RunPlan) -> list[Persona]:
+    """With every third seed, some credentials of each device keep its user visible in two rooms."""
+    random, rooms = Random(f"{plan.seed}/guests"), 2 if plan.seed % 3 == 1 else 0
+    devices = [(user, "socket") for user in USERS]
+    devices += [(random.choice(USERS), kind) for kind in ("socket", "stream", "poller")]
+    random.shuffle(devices)
+    return [
+        Persona(
+            index=index,
+            user=user,
+            device=kind,
+            gateways=random.sample(plan.gateways, random.randint(1, len(plan.gateways))),
+            arrives_ms=random.randrange(3_000),
+            pace_ms=random.choice([400, 800, 1_500]),
+            visible_in=random.sample(ROOMS, rooms),
+        )
+        for index, (user, kind) in enumerate(devices[: plan.guests])
+    ]
 
-    def __init__(
-        self, plan: RunPlan, world: TappedWorld, oracle: Oracle, log: Callable[[str], None]
-    ) -> None:
+
+class Guests:
+    """Drives the guests of a plan, and has the oracle judge them."""
+
+    def __init__(self, world: Machines, plan: RunPlan, log: Callable[[str], None]) -> None:
         self._world = world
-        self.app = AppServer(world, oracle)
-        self.watchers: list[Watcher] = [
-            (Poller if one.device == "poller" else Subscriber)(one, world, oracle, log)
-            for one in plan.people
+        self.oracle = oracle = Oracle(world, StoredRules(world))
+        world.before_output = oracle.stored.read
+        self._app = AppServer(world, oracle)
+        self._watchers: list[Watcher] = [
+            (Poller if persona.device == "poller" else Subscriber)(persona, world, oracle, log)
+            for persona in _draw_guests(plan)
         ]
         random = Random(f"{plan.seed}/actions")
         self._weights = [weight * random.uniform(0.2, 1.8) for weight in _WEIGHTS.values()]
         #: Set for the calm, in which devices only reconnect and ask again for what they lack.
         self.is_calm = False
+        for watcher in self._watchers:
+            world.after(watcher.persona.arrives_ms, partial(self._act, watcher))
 
-    def begin(self) -> None:
-        """Schedule the arrival of each device."""
-        for watcher in self.watchers:
-            self._after(watcher.persona.arrives_ms, partial(self._act, watcher))
+    def check_step(self, *, is_faulty: bool) -> Violation | None:
+        """Check for what a gateway has failed to send: a close, or the leave of a hidden user."""
+        oracle = self.oracle
+        oracle.stored.observe(is_faulty=is_faulty)
+        self._app.check_lifts()
+        for watcher in self._watchers:
+            link = watcher.link if isinstance(watcher, Subscriber) else None
+            if link is None or not link.gateway.alive:
+                continue
+            if self._world.elapsed_ms - link.since_ms > PROMISED_MS:
+                oracle.judge_open(link.access)
+            for name, room in watcher.rooms.items():
+                if room.is_live and room.entries:
+                    oracle.judge_shown(link.access, name, room.entries.values())
+        return oracle.violation
 
-    def _after(self, span_ms: int, action: Callable[[], None]) -> None:
-        self._world.at(Instant(self._world.instant + span_ms), action)
+    def check_calm(self) -> Violation | None:
+        """Check that every guest gets exactly what it may. That takes half a second."""
+        for check in (wrong_views, missing_broadcasts):
+            if wrong := [*check(self.oracle, self._watchers)]:
+                return Violation(invariant="P6", at_ms=self._world.elapsed_ms, what=wrong)
+        return self.oracle.violation
 
     def _act(self, watcher: Watcher) -> None:
         random = watcher.random
         pause_ms = _CALM_PACE_MS if self.is_calm else random.randint(1, 2 * watcher.persona.pace_ms)
-        self._after(pause_ms, partial(self._act, watcher))
+        self._world.after(pause_ms, partial(self._act, watcher))
         # A rejected device tries its old token again, sooner or later at another gateway.
         if watcher.is_rejected and (self.is_calm or random.getrandbits(1)):
             watcher.log_in(watcher.issuer.token(self._world.now.wall, lasts=self.is_calm))
@@ -263,7 +241,7 @@ class Workload:
         if command is not None:
             gateway = self._gateway(watcher)
             watcher.log(f"has {gateway.name} execute {command}")
-            self.app.send(command, gateway)
+            self._app.send(command, gateway)
         elif action == "token":
             watcher.log_in(watcher.issuer.token(self._world.now.wall, lasts=False))
         elif action == "permit":
@@ -272,7 +250,12 @@ class Workload:
             self._use_connection(watcher, action)
 
     def _gateway(self, watcher: Watcher) -> Process:
-        return self._world.processes[watcher.random.choice(watcher.persona.gateways)]
+        """Return a gateway that the device knows, or else any that runs, or else a dead one."""
+        live = [seat for seat in self._world.running if is_gateway(seat.name)]
+        known = [seat for seat in live if seat.name in watcher.persona.gateways]
+        return watcher.random.choice(
+            known or live or [self._world.processes[watcher.persona.gateways[0]]]
+        )
 
     def _stay_connected(self, watcher: Subscriber) -> None:
         if watcher.link is not None and not watcher.link.gateway.alive:
@@ -326,7 +309,9 @@ class Workload:
             for one in watcher.rooms.values():
                 one.is_live = False
             watcher.submit(ClientLagging(link.id))
-            self._after(_LAG_MS, partial(self._world.submit, link.gateway, ClientCaughtUp(link.id)))
+            self._world.after(
+                _LAG_MS, partial(self._world.submit, link.gateway, ClientCaughtUp(link.id))
+            )
         elif not watcher.is_socket:
             return
         elif action == "goodbye":
