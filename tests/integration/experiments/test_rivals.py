@@ -13,7 +13,7 @@ from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.own_system import own_systems
 from presence_actors.lab.experiments.real.network import why_unavailable
 from presence_actors.lab.experiments.report.files import read_report
-from presence_actors.lab.experiments.results import Failure, Verdict
+from presence_actors.lab.experiments.results import Failure
 from presence_actors.lab.experiments.runner import run_trial, trials_of
 from presence_actors.lab.experiments.schedule import FellBehind
 from tests.integration.machines.conftest import require, require_programs
@@ -179,7 +179,7 @@ def test_hold_serves_everybody_and_agrees_after_the_fault(runs, fault):
     run = runs[fault, "hold"]
     assert run.measures["served_share"] in (100, None)
     assert run.measures["unserved_s"] < 2
-    assert run.verdict is Verdict.VALID, run.findings
+    assert (run.findings, run.fault_hits > 0) == ([], True)
 
 
 def test_fence_reports_who_vanished_with_a_machine_and_hold_only_goodbyes(runs):

@@ -1,5 +1,6 @@
 """`presence experiment` from outside: what it prints, writes, and refuses."""
 
+import dataclasses
 import json
 import os
 import re
@@ -48,7 +49,7 @@ def printed(capsys, monkeypatch):
 
 
 def test_a_verdict_is_printed_with_the_offline_counts_and_the_caveat(printed):
-    printing.print_report(Study.of(read_report(GOLDEN_V2)))
+    printing.print_study(Study.of(read_report(GOLDEN_V2)))
     output = printed()
     assert row(output, "ours") == ["ours", "valid", "0", "1.5", "0", "3.5"]
     assert row(output, "gossip-marked")[1:4] == ["–", "0", "2"]
@@ -56,18 +57,11 @@ def test_a_verdict_is_printed_with_the_offline_counts_and_the_caveat(printed):
     assert output.splitlines().count(CAVEAT) == 1
 
 
-def test_the_matrix_has_both_counts_under_each_verdict(printed):
-    printing.print_matrix([read_report(GOLDEN_V2)], {})
-    output = printed()
-    assert row(output, "")[1:4] == ["0/3", "24/0", "0/4"]
-    assert output.count(" % ") == len(read_report(GOLDEN_V2).outcomes)
-    assert CAVEAT in output
-
-
 def test_a_comparison_prints_no_count_that_version_1_lacks(printed):
-    printing.print_comparison(comparison(old=read_report(GOLDEN), new=read_report(GOLDEN_V2)))
+    study = comparison(old=read_report(GOLDEN), new=read_report(GOLDEN_V2))
+    printing.print_study(dataclasses.replace(study, chosen=("marked_false_offlines",)))
     output = printed()
-    assert row(output, "ours") == ["ours", "old", "valid", "0", "not", "not", "not"]
+    assert row(output, "ours") == ["ours", "old", "valid", "not recorded"]
     assert CAVEAT in output
 
 
@@ -186,7 +180,7 @@ def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, m
     monkeypatch.setattr("presence_actors.lab.experiments.topologies.TOPOLOGIES", two)
     options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1", "--no-plots"]
     done = run_here("experiment", "all", *SHORT, *options, "--out", str(tmp_path))
-    assert row(done.stdout, "lossy") == ["lossy", "unknown"]
+    assert row(done.stdout, "ours")[:3] == ["ours", "lossy", "unknown"]
     assert "Left out: bridge: sites = 2: must be from 3 to 9" in done.stdout
     assert (done.returncode, "nothing was proved" in done.stderr) == (1, True)
     assert ".png" not in (tmp_path / "index.html").read_text()

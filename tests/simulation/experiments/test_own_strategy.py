@@ -120,8 +120,8 @@ def test_a_strategy_that_fails_in_one_topology_keeps_its_other_results():
 
     done = run(f"all --strategies Mine.py,gossip {SHORT} --users 3")
 
-    cells = dict(re.findall(r"│ (halves|bridge) +│[^│]+│ (\S+)", done.stdout))
-    assert (done.returncode, cells) == (1, {"halves": "–", "bridge": "failed"})
+    rows = re.findall(r"│ Mine.py +│ (halves|bridge) ", done.stdout)
+    assert (done.returncode, rows, "Mine.py failed in " in done.stderr) == (1, ["halves"], True)
 
 
 @pytest.mark.long

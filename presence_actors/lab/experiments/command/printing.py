@@ -22,14 +22,9 @@ from presence_actors.lab.experiments.report.wording import (
     differing_parameters,
     format_brief,
     format_estimate,
-    format_median,
-    format_total,
-    labels_of,
     leaves_of_kind,
     leaves_text,
     listed,
-    missing_cell,
-    place_of,
     setup_text,
     spread_text,
     title_of,
@@ -200,38 +195,54 @@ _STYLES: Final = {
     Verdict.VALID: "green",
     Verdict.UNKNOWN: "yellow",
 }
-_LETTERS: Final = {
-    Rule.FALSE_OFFLINE: "F",
-    Rule.GHOST: "G",
-    Rule.LOST_UPDATE: "L",
-    Rule.NO_AGREEMENT: "N",
-}
 _WIDTH_MAX: Final = 100
 _LINES_MAX: Final = 12
-
-#: The cells that name a row, and its outcome.
-_Row = tuple[list[str], Outcome]
 
 _out = console()
 
 
-def print_report(study: Study) -> None:
+def print_study(study: Study) -> None:
     """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
-    report = study.first
-    _paragraph(f"{report.experiment.topology}: {report.description}")
-    _print_setup(study)
-    _print_trace(report)
-    _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
+    first, is_single = study.first, study.kind is Kind.EXPERIMENT
+    _paragraph(
+        f"{first.experiment.topology}: {first.description}" if is_single else title_of(study)
+    )
+    if study.kind is not Kind.TOPOLOGIES:
+        _print_setup(study)
+    if first.trace and study.kind in (Kind.EXPERIMENT, Kind.TOPOLOGIES):
+        _paragraph(f"Trace: {trace_text(first.trace, first.layout.sites)}")
+    if is_single:
+        _print_results(first.outcomes)
+    elif study.kind is Kind.COMPARISON:
+        _print_differences(study)
     _print_app(study)
-    for outcome in report.outcomes:
-        if outcome.strategy is None and outcome.on is Target.HOSTS:
-            _paragraph(f"{outcome.label}: {outcome.description}")
-        for finding in _main_findings(outcome):
-            _paragraph(f"{outcome.label}, {finding.rule}: {finding.cause}. {finding.example}")
-        marked = (finding for run in outcome.runs for finding in run.marked_findings or ())
-        if first := next(marked, None):
-            _paragraph(f"{outcome.label}, marked {first.rule} (allowed): {first.cause}.")
-    _out.print(f"Repeat with: {report.provenance.command}")
+    _out.print(CAVEAT)
+    for key, report in study.reports.items():
+        # With several reports, the causes of the rivals would bury those of ours.
+        for outcome in (found for found in report.outcomes if is_single or found.shown_verdict):
+            _print_causes(
+                " at ".join(filter(None, [outcome.label, ", ".join(key)])),
+                outcome,
+                is_single=is_single,
+            )
+    for topology, reason in study.left_out.items():
+        _paragraph(f"Left out: {topology}: {reason}")
+    if command := first.provenance.command if is_single else study.command:
+        _out.print(f"Repeat with: {command}")
+
+
+def _print_causes(name: str, outcome: Outcome, *, is_single: bool) -> None:
+    """Print for each broken rule its main cause in the first run that broke it."""
+    if outcome.strategy is None and outcome.on is Target.HOSTS:
+        _paragraph(f"{name}: {outcome.description}")
+    findings: dict[Rule, Finding] = {}
+    for finding in (finding for run in outcome.runs for finding in run.findings):
+        findings.setdefault(finding.rule, finding)
+    for finding in findings.values():
+        _paragraph(f"{name}, {finding.rule}: {finding.cause}. {finding.example}")
+    marked = (finding for run in outcome.runs for finding in run.marked_findings or ())
+    if is_single and (first := next(marked, None)):
+        _paragraph(f"{name}, marked {first.rule} (allowed): {first.cause}.")
 
 
 def print_failures(reports: Sequence[Report]) -> None:
@@ -257,71 +268,19 @@ def _print_setup(study: Study) -> None:
         _out.print(f"  and {len(lines) - _LINES_MAX:,} more, which the report has")
 
 
-def _print_trace(report: Report) -> None:
-    if report.trace:
-        _paragraph(f"Trace: {trace_text(report.trace, report.layout.sites)}")
-
-
-def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None:
-    """Print the verdict of each strategy in each topology."""
-    first = reports[0]
-    # With a long label on two lines, the default strategies fit 80 columns.
-    labels = labels_of(reports)
-    matrix = table(None, "Topology", *(label.replace("-", "-\n") for label in labels))
-    for report in reports:
-        briefs = {one.label: _brief(one) for one in report.outcomes}
-        cells = (briefs.get(label) or missing_cell(report, label) for label in labels)
-        matrix.add_row(report.experiment.topology, *cells)
-    _print_trace(first)
-    _out.print(matrix, soft_wrap=False)
-    _paragraph(
-        "Ours is invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + "."
-    )
-    _paragraph(
-        "Each cell has the false offlines of all runs, without a mark/with one; the share of "
-        "answers during the fault that were right and certain; and the mean time from a leave to "
-        "a certain offline."
-    )
-    _out.print(CAVEAT)
-    _paragraph(f"Ran {place_of(first)}. Each topology's report names its layout.")
-    for topology, reason in left_out.items():
-        _paragraph(f"Left out: {topology}: {reason}")
-
-
-def print_comparison(study: Study) -> None:
-    """Print the parameters that differ, then the results of each strategy in each report."""
+def _print_differences(study: Study) -> None:
     differing = differing_parameters(study.reports.values())
     parameters = table(None, "Parameter", *(clean(name) for (name,) in study.reports))
     for title, texts in differing.items():
         parameters.add_row(title, *map(clean, texts))
     _out.print(parameters if differing else "The reports have the same parameters.")
-    _print_setup(study)
-    by_label: dict[str, list[_Row]] = {}
-    for (name,), report in study.reports.items():
-        for one in report.outcomes:
-            by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
-    _print_results(["Strategy", "Report"], list(by_label.values()))
-    _print_app(study)
-
-
-def print_sweep(study: Study) -> None:
-    """Print what an app lives through with each system and each value."""
-    _paragraph(title_of(study))
-    _print_setup(study)
-    _print_app(study)
-    for key, report in study.reports.items():
-        for outcome in report.outcomes:
-            for finding in _main_findings(outcome) if outcome.shown_verdict else ():
-                where = f"{outcome.label} at {', '.join(key)}"
-                _paragraph(f"{where}, {finding.rule}: {finding.cause}. {finding.example}")
-    _out.print(f"Repeat with: {study.command}")
 
 
 def _print_app(study: Study) -> None:
     """Print the main table, and the waits by kind of leave unless the user has chosen measures."""
     columns, kinds = study.columns, study.leaves
-    # The other commands have printed the verdicts already.
-    has_verdicts = study.kind is Kind.SWEEP and any(one.shown_verdict for one in study.outcomes)
+    # A single experiment has its verdicts in an earlier table.
+    has_verdicts = bool(study.names) and any(one.shown_verdict for one in study.outcomes)
 
     gap = "\n" if _out.width <= _WIDTH_MAX else " "
 
@@ -337,7 +296,7 @@ def _print_app(study: Study) -> None:
         return ["\n".join(filter(None, parts)) for parts in cells]
 
     _print_rows(study, "For an app", ["Verdict"] * has_verdicts + titles_of(columns), measures)
-    if kinds and not study.chosen:
+    if kinds and not study.chosen and study.kind is not Kind.TOPOLOGIES:
         _print_rows(study, "By kind of leave", titles_of(kind.wait_key for kind in kinds), waits)
     notes = [spread_text(study.reports.values())]
     if study.kind is Kind.EXPERIMENT and (leaves := leaves_text(study.first)):
@@ -372,23 +331,20 @@ def steps_text(timings: Mapping[str, float]) -> str:
     return f" ({', '.join(f'{step} {seconds:.1f} s' for step, seconds in timings.items())})"
 
 
-def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
+def _print_results(outcomes: Sequence[Outcome]) -> None:
     """Print the verdicts and the main measures, in two tables that each fit a terminal."""
-    verdicts = table(None, *heads, "Verdict", *titles_of(_BESIDE))
-    measures = table(None, *heads, *titles_of(_BELOW))
+    verdicts = table(None, "Strategy", "Verdict", *titles_of(_BESIDE))
+    measures = table(None, "Strategy", *titles_of(_BELOW))
     verdicts.columns[0].no_wrap = measures.columns[0].no_wrap = True
-    for rows in sections:
-        for names, outcome in rows:
-            verdicts.add_row(*names, _verdict(outcome), *(_cell(key, outcome) for key in _BESIDE))
-            measures.add_row(*names, *(_cell(key, outcome) for key in _BELOW))
-        verdicts.add_section()
-        measures.add_section()
+    for outcome in outcomes:
+        label = clean(outcome.label)
+        verdicts.add_row(label, _verdict(outcome), *(_cell(key, outcome) for key in _BESIDE))
+        measures.add_row(label, *(_cell(key, outcome) for key in _BELOW))
     _out.print(verdicts, measures, soft_wrap=False)
     _paragraph(
         "False offlines (invented leaves) and missed arrivals show a present user as offline. "
         "The shares are of all answers during the fault; the rest were wrong without a mark."
     )
-    _out.print(CAVEAT)
 
 
 def _verdict(outcome: Outcome) -> Text:
@@ -408,27 +364,6 @@ def _cell(key: str, outcome: Outcome) -> str:
     if key not in outcome.estimates:
         return NOT_RECORDED
     return format_estimate(key, outcome.estimates[key]).replace(" (", "\n(", 1)
-
-
-def _brief(outcome: Outcome) -> Text:
-    broken = {finding.rule for finding in _main_findings(outcome)}
-    letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
-    counts = "/".join(format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
-    below = "\n".join(
-        [counts, *(format_median(key, outcome) for key in ("right_share", "leave_s"))]
-    )
-    shown = outcome.shown_verdict
-    verdict, style = (letters or shown, _STYLES[shown]) if shown else (NO_VALUE, "")
-    return Text.assemble((verdict, style), f"\n{below}")
-
-
-def _main_findings(outcome: Outcome) -> list[Finding]:
-    """Return for each broken rule its main cause in the first run that broke it."""
-    findings: dict[Rule, Finding] = {}
-    for run in outcome.runs:
-        for finding in run.findings:
-            findings.setdefault(finding.rule, finding)
-    return list(findings.values())
 
 
 def _paragraph(text: str) -> None:

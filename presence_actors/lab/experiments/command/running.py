@@ -106,7 +106,7 @@ def run_one(experiment: Experiment, name: str, output: Output) -> None:
         ((report, timings),) = _run({folder: prepared}, output)
     if not report.outcomes:
         _exit_by_verdict([report])
-    printing.print_report(Study.of(report, output.measures))
+    printing.print_study(Study.of(report, output.measures))
     say(f"Made by {code_of(report)}.")
     say(f"Took {time.monotonic() - began:.1f} s{printing.steps_text(timings)}.")
     say(f"Report: {folder / 'report.html'}")
@@ -141,7 +141,7 @@ def run_sweep(sweep: Sweep, name: str, output: Output) -> None:
         command = sweep.command_line(every[0].experiment, output.measures)
         study = Study(Kind.SWEEP, sweep.names, reports, output.measures, command)
         page = write_study(study, folder, plots=output.plots)
-    printing.print_sweep(study)
+    printing.print_study(study)
     say(f"Made by {code_of(every[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
     say(f"Report: {page}")
@@ -172,7 +172,7 @@ def judge(path: Path, rules: dict[str, int], output: Output) -> None:
     study, name = Study.of(report, output.measures), source.resolve().name.removeprefix("report-")
     with _folder(output.folder, f"{name}-judged") as folder:
         page = write_study(study, folder, plots=output.plots)
-    printing.print_report(study)
+    printing.print_study(study)
     say(f"Report: {page}")
     _exit_by_verdict([report])
 
@@ -200,7 +200,7 @@ def run_all(experiments: Sequence[Experiment], output: Output) -> None:
         by_name: dict[Key, Report] = {(report.experiment.topology,): report for report in reports}
         study = Study(Kind.TOPOLOGIES, ("topology",), by_name, output.measures, left_out=left_out)
         page = write_study(study, folder, plots=output.plots)
-    printing.print_matrix(reports, left_out)
+    printing.print_study(study)
     say(f"Made by {code_of(reports[0])}.")
     say(f"Took {time.monotonic() - began:.0f} s.")
     say(f"Reports: {page}")
@@ -223,7 +223,7 @@ def compare(paths: Sequence[Path], output: Output) -> None:
     study = Study(Kind.COMPARISON, ("report",), reports, output.measures)
     with _folder(output.folder, "compare") as folder:
         page = write_study(study, folder, plots=output.plots)
-    printing.print_comparison(study)
+    printing.print_study(study)
     say(f"Report: {page}")
 
 

@@ -140,7 +140,8 @@ def _add_texts(plot: Plot, source: str) -> None:
     for legend in figure.legends:  # Otherwise it would move to the corner of that canvas.
         legend.set_bbox_to_anchor((0, 0, 1, 1), figure.transFigure)
     caption, source = (
-        textwrap.fill(text, int(1.1 * width / _CHARACTER)) for text in (plot.caption, source)
+        textwrap.fill(text, int(1.1 * width / _CHARACTER), break_on_hyphens=False)
+        for text in (plot.caption, source)
     )
     above = 0.3 + 0.15 * caption.count("\n")
     figure.text(0, 1 + above / height, plot.title, va="bottom", size=13, weight="bold")

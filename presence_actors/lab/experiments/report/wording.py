@@ -251,18 +251,6 @@ def latency_texts(outcome: Outcome, phase: str) -> tuple[str, str]:
     return format_range(*texts) if texts else NO_VALUE, misses
 
 
-def labels_of(reports: Sequence[Report]) -> list[str]:
-    """Return the label of each strategy in some reports, whether it failed or not."""
-    labels = [one.label for report in reports for one in report.outcomes]
-    labels += [one.label for report in reports for one in report.failures]
-    return list(dict.fromkeys(labels))
-
-
-def missing_cell(report: Report, label: str) -> str:
-    """Say why a report has no outcome with this label."""
-    return "failed" if any(one.label == label for one in report.failures) else "not run"
-
-
 def trace_text(trace: TraceFacts, sites: int) -> str:
     """Say how a trace was read, and which part of it a run with so many sites played."""
     columns = [

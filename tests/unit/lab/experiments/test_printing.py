@@ -33,7 +33,7 @@ def printed(capsys, monkeypatch):
 
 
 def test_the_tables_for_an_app_fit_without_breaking_a_word(printed):
-    printing.print_report(Study.of(REPORT))
+    printing.print_study(Study.of(REPORT))
 
     *_, apps, leaves = printed().split("┏")
     assert max(map(len, apps.splitlines())) <= 80
@@ -45,7 +45,7 @@ def test_the_tables_for_an_app_fit_without_breaking_a_word(printed):
 
 def test_a_sweep_has_a_verdict_in_each_row_and_only_the_chosen_measures(printed):
     reports = {("1m", "9s"): V7, ("1m", "20s"): REPORT}
-    printing.print_sweep(
+    printing.print_study(
         Study(Kind.SWEEP, ("for", "lease"), reports, ("wait_s",), "presence again")
     )
 
