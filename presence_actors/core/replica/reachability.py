@@ -158,7 +158,7 @@ class Reachability:
         )
         if promise.awaited_s:
             self._liveness.note_awaited(promise.awaited_s, context.now)
-            context.returns.flagging.update(filter(self._liveness.__contains__, promise.flagging))
+            self._liveness.take_over_flagged(promise.flagged_s, context.now)
         if promise.found_dead_ms is not None:
             self._liveness.note_found_dead(promise.found_dead_ms, context.now)
         if promise.memory and promise.ready and is_level and not self.memory.is_settled:

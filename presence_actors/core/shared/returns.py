@@ -271,7 +271,8 @@ class WorkerReturns(Returns):
         self._roster = Roster()
         self._gateways: dict[NodeId, _Gateway] = {}
         #: The gateways whose rows tell which sessions are slow, also the last dead one of a seat.
-        self.flagging: set[NodeId] = set()
+        #: For one that died before this worker had a beat of it: when a peer last heard it.
+        self._flagging: dict[NodeId, int | None] = {}
         #: When a gateway last said that it lacks each shard.
         self._lacked_at: dict[ShardId, int] = {}
 
@@ -279,7 +280,8 @@ class WorkerReturns(Returns):
         """Set which gateways have ended, and which may be running."""
         self._roster = roster or Roster()
         self._gateways = {g: one for g, one in self._gateways.items() if g in self._roster.running}
-        self.flagging &= {*self._roster.running, *self._roster.ended.values()}
+        listed = {*self._roster.running, *self._roster.ended.values()}
+        self._flagging = {g: at for g, at in self._flagging.items() if g in listed}
 
     def note_beat(self, gateway: NodeId, beat: Beat, now: Now) -> None:
         """Record a gateway's report."""
@@ -287,7 +289,7 @@ class WorkerReturns(Returns):
         self._gateways[gateway] = _Gateway(now.instant, now.instant - beat.runs_ms, closed_until)
         self.note_refusals(beat.awaits_ms, now)
         if beat.flags_slow:
-            self.flagging.add(gateway)
+            self._flagging[gateway] = None
         for shard in beat.lacks:
             self._lacked_at[shard] = now.instant
         if beat.restarted_ms is not None:
@@ -298,17 +300,28 @@ class WorkerReturns(Returns):
             self.restart_ms = self._knobs.returns_ms(max(0, self._outage_ms))
             self.had_clients = True
 
+    def take_over_flagging(self, gateway: NodeId, heard_at: int) -> None:
+        """Take a peer's word that a dead gateway has flagged, and on when it was last heard."""
+        self._flagging.setdefault(gateway, heard_at)
+
+    def flagged_until(self, gateway: NodeId, heard_at: int) -> int | None:
+        """Return a gateway's last contact, or None unless it is known to flag slow sessions.
+
+        One of release 0.5.0 does not. `heard_at` is the last contact that a replica assumes, which
+        for a new replica is its own start.
+        """
+        if gateway not in self._flagging:
+            return None
+        return heard_at if (told_at := self._flagging[gateway]) is None else told_at
+
     def are_punctual_overdue(
         self, gateway: NodeId, heard_at: int, dead_at: int, news: News, now: Now
     ) -> bool:
-        """Return whether the entries of a dead gateway that are not flagged as slow are given up.
-
-        Never so unless it is known to flag them, which a gateway of release 0.5.0 does not.
-        """
-        lost_at, needs_ms = max(heard_at, dead_at - self._overlap_ms), self._knobs.lost_grace_ms
-        return gateway in self.flagging and self.has_had_chance(
-            lost_at, needs_ms, news, now, is_punctual=True
-        )
+        """Return whether a dead gateway's entries that are not flagged as slow are given up."""
+        if (last_at := self.flagged_until(gateway, heard_at)) is None:
+            return False
+        lost_at = max(last_at, dead_at - self._overlap_ms)
+        return self.has_had_chance(lost_at, self._knobs.lost_grace_ms, news, now, is_punctual=True)
 
     def refusals_ms(self, now: Now) -> int:
         """Return `awaits_ms` for a `BeatAck`."""

@@ -340,6 +340,21 @@ class GatewayLiveness:
             if (one := self._contacts.get(gateway)) and one.state is PeerState.DEAD:
                 one.since = min(one.since, now.instant - 1_000 * seconds)
 
+    def flagged_s(self, now: Now) -> dict[NodeId, int]:
+        """Return how long ago each dead gateway that flags its slow sessions was last heard."""
+        return {
+            gateway: (now.instant - heard_at) // 1_000
+            for gateway, contact in self._contacts.items()
+            if contact.state is PeerState.DEAD
+            and (heard_at := self._returns.flagged_until(gateway, contact.at)) is not None
+        }
+
+    def take_over_flagged(self, flagged_s: Mapping[NodeId, int], now: Now) -> None:
+        """Take over a peer's `flagged_s`. The successor of a lost node never heard it."""
+        for gateway, seconds in flagged_s.items():
+            if gateway in self._contacts:
+                self._returns.take_over_flagging(gateway, now.instant - 1_000 * seconds)
+
     def found_dead_ms(self, now: Now) -> int | None:
         """Return how long ago a silent gateway was found dead, if its clients may still return."""
         age_ms = now.instant - self.found_dead_at

@@ -114,6 +114,18 @@ def test_the_clients_of_a_dead_gateway_have_their_lease_and_grace() -> None:
     assert (found.silent, G0 in found) == ({}, False)
 
 
+def test_a_new_replica_counts_for_punctual_clients_from_the_last_contact_of_its_peers() -> None:
+    """Its own count begins with its start, as when it replaces the node of a lost machine."""
+    found, due = restarted(), WAIT - 10_000
+    overdue(found, SILENT, G0_LATER, G1)
+    assert found.flagged_s(at(SILENT)) == {}
+    found.take_over_flagged({G0: 13}, at(SILENT))
+    found.take_over_flagged({G0: 1}, at(SILENT))  # An echo prolongs nothing.
+    assert found.flagged_s(at(SILENT)) == {G0: 13}
+    for now, partly in ((due - 1, []), (due, [G0])):
+        assert (overdue(found, now, G0_LATER, G1), found.partly_overdue) == ([], partly)
+
+
 def test_that_time_does_not_end_while_another_gateway_is_silent() -> None:
     """The clients may have resumed there. Once it is back, they would be seen."""
     found, back = restarted(), 10 * KNOBS.lost_grace_ms
