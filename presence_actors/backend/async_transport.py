@@ -1,4 +1,4 @@
-"""Sends one HTTP request in asyncio. `runtime.transports` has the blocking counterpart."""
+"""Sends one HTTP request in asyncio. `runtime.blocking_transport` has the counterpart."""
 
 import asyncio
 import contextlib

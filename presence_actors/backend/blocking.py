@@ -19,8 +19,8 @@ from presence_actors.backend.results import (
 )
 from presence_actors.client.events import Event
 from presence_actors.errors import UsageError
+from presence_actors.runtime.blocking_transport import BlockingTransport
 from presence_actors.runtime.transports import (
-    BlockingTransport,
     Transport,
     finish,
     iterate,

@@ -7,7 +7,6 @@ import yarl
 
 from presence_actors.errors import UsageError
 from presence_actors.runtime.transports import (
-    BlockingTransport,
     NotConnected,
     Request,
     Transport,
@@ -76,6 +75,9 @@ async def api_root(base: str, transport: Transport, silence_s: float) -> str:
 
 def get(url: str, path: str, token: str | None, *, silence_s: float) -> tuple[int, bytes]:
     """Read a route of one gateway, and return the status and the body. May raise `OSError`."""
+    # Imported lazily: a client needs only the functions above.
+    from presence_actors.runtime.blocking_transport import BlockingTransport  # noqa: PLC0415
+
     transport, headers = BlockingTransport(), {"Authorization": f"Bearer {token}"} if token else {}
 
     async def read() -> tuple[int, bytes]:

@@ -7,21 +7,20 @@ permissions of its file, and by its content.
 import codecs
 import contextlib
 import errno
+import math
 import os
 import re
 import stat
 from pathlib import Path
 from typing import Final
 
-#: UTF-32 comes first, because one of its marks starts with one of UTF-16.
-_MARKS: Final = (
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
-)
-#: UTF-16 without a mark is recognised by the zero byte of each of its first characters.
-_UNMARKED: Final = (
-    (re.compile(rb"(?:[\t\n\r -~]\0){4}"), "utf-16-le"),
-    (re.compile(rb"(?:\0[\t\n\r -~]){4}"), "utf-16-be"),
+_WIDE_ENCODINGS: Final = ["utf_16", "utf_16_le", "utf_16_be", "utf_32"]
+#: ASCII in UTF-16, or in UTF-32 with a mark. All that hold a key must read it alike, in every
+#: release and language, so no guess has a say in that.
+_WIDE_KEY: Final = re.compile(
+    rb"(?:\xff\xfe)*(?:[\x01-\x7f]\0)+ | (?:\xff\xfe\0\0)+(?:[\x01-\x7f]\0\0\0)+"
+    rb"| (?:\xfe\xff)*(?:\0[\x01-\x7f])+ | (?:\0\0\xfe\xff)+(?:\0\0\0[\x01-\x7f])+",
+    re.VERBOSE,
 )
 _LINE_END: Final = re.compile(r"\r+\n?")
 
@@ -56,9 +55,17 @@ def decode_text(content: bytes) -> str:
     Raises:
         UnicodeDecodeError: The content is neither UTF-8, UTF-16 nor UTF-32.
     """
-    encodings = [encoding for marks, encoding in _MARKS if content.startswith(marks)]
-    encodings += [encoding for start, encoding in _UNMARKED if start.match(content)]
-    text = content.decode(encodings[0] if encodings else "utf-8")
+    wide = None
+    # Only the wide encodings have zero bytes. A guess would now and then misread sound UTF-8.
+    if b"\0" in content:
+        from charset_normalizer import from_bytes  # noqa: PLC0415  # few files need it
+
+        # No threshold, since a page of keys or brackets does not look like any language.
+        wide = from_bytes(content, cp_isolation=_WIDE_ENCODINGS, threshold=math.inf).best()
+    return _plain_lines(content.decode("utf-8" if wide is None else wide.encoding))
+
+
+def _plain_lines(text: str) -> str:
     return _LINE_END.sub("\n", text.lstrip("\ufeff"))
 
 
@@ -73,11 +80,11 @@ def plain_key(content: bytes) -> bytes:
     """
     # Stripping a big-endian file has removed half of its last character.
     for whole in (content, content + b"\n"):
+        if _WIDE_KEY.fullmatch(whole):
+            return _plain_lines(whole.translate(None, b"\0\xfe\xff").decode()).encode().strip()
+    if content.startswith(codecs.BOM_UTF8):
         with contextlib.suppress(UnicodeDecodeError):
-            text = decode_text(whole)
-            is_wide = b"\0" in content and text.isascii() and "\0" not in text
-            if is_wide or content.startswith(codecs.BOM_UTF8):
-                return text.encode().strip()
+            return _plain_lines(content.decode()).encode().strip()
     return content.strip()
 
 

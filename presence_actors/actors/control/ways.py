@@ -16,8 +16,9 @@ import msgspec
 from presence_actors.core.homes import ROUTE, Way
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
+from presence_actors.runtime.blocking_transport import BlockingTransport
 from presence_actors.runtime.gateway_urls import api_root, base_url
-from presence_actors.runtime.transports import BlockingTransport, Request, finish
+from presence_actors.runtime.transports import Request, finish
 
 _log = logging.getLogger(__name__)
 

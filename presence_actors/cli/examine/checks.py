@@ -44,10 +44,11 @@ from presence_actors.actors.release import is_temporary
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.views import GatewayView, WorkerView
+from presence_actors.runtime.blocking_transport import BlockingTransport
 from presence_actors.runtime.gateway_urls import gateway_url
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.tcp import is_loopback
-from presence_actors.runtime.transports import BlockingTransport, Reply, Request, finish
+from presence_actors.runtime.transports import Reply, Request, finish
 from presence_actors.wire.native import SUBPROTOCOL
 
 _MB: Final = 10**6

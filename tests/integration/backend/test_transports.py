@@ -12,12 +12,11 @@ from types import SimpleNamespace
 
 import jwt
 import pytest
-import yarl
 
 from presence_actors.backend import AsyncBackend, Backend, async_transport
 from presence_actors.backend.gateways import Call
 from presence_actors.errors import Unavailable
-from presence_actors.runtime import transports
+from presence_actors.runtime import blocking_transport, transports
 
 pytestmark = pytest.mark.sockets
 
@@ -47,7 +46,7 @@ class Nat:
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 @pytest.mark.parametrize(("idle_s", "lost"), [(60, 1), (0, 0)], ids=["recent", "expired"])
 async def test_forgotten_connections_cost_at_most_one_attempt(kind, idle_s, lost, monkeypatch):
-    for module in (transports, async_transport):
+    for module in (blocking_transport, async_transport):
         monkeypatch.setattr(module, "IDLE_S", idle_s)
     nat, loop = Nat(), asyncio.get_running_loop()
     async with (
@@ -119,7 +118,7 @@ async def calling(kind, counter, *, others=(), is_entered=True):
     ("kind", "is_entered"), [(Backend, True), (AsyncBackend, True), (AsyncBackend, False)]
 )
 async def test_many_calls_at_once_wait_for_their_turn(kind, is_entered, monkeypatch):
-    for module in (transports, async_transport):
+    for module in (blocking_transport, async_transport):
         monkeypatch.setattr(module, "CALLS_MAX", 2)
     counter = Counter()
     async with calling(kind, counter, is_entered=is_entered) as call:
@@ -130,7 +129,7 @@ async def test_many_calls_at_once_wait_for_their_turn(kind, is_entered, monkeypa
 
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 async def test_a_read_and_a_command_do_not_wait_behind_messages(kind, monkeypatch):
-    for module in (transports, async_transport):
+    for module in (blocking_transport, async_transport):
         monkeypatch.setattr(module, "CALLS_MAX", 1)
     arrived = asyncio.Queue()
 
@@ -151,7 +150,7 @@ async def test_a_read_and_a_command_do_not_wait_behind_messages(kind, monkeypatc
 
 @pytest.mark.parametrize("kind", [Backend, AsyncBackend])
 async def test_the_timeout_of_a_message_ends_its_wait_behind_others(kind, monkeypatch):
-    for module in (transports, async_transport):
+    for module in (blocking_transport, async_transport):
         monkeypatch.setattr(module, "CALLS_MAX", 1)
     arrived = asyncio.Queue()
 
@@ -223,9 +222,57 @@ async def test_tenants_share_a_connection_until_the_last_has_gone(kind):
     assert [one["ns"] for one in claims] == [*names, "third"]
 
 
+async def fetched(serve, scheme="http", path="/"):
+    """Return the body that a blocking transport gets from a server."""
+
+    async def get(url):
+        request = transports.Request("GET", url, {}, None, 5, is_retry=False)
+        async with blocking_transport.BlockingTransport().open(request) as reply:
+            return await reply.body()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}{path}"
+        return await asyncio.to_thread(lambda: transports.finish(get(url)))
+
+
+@pytest.mark.parametrize(
+    ("scheme", "answer", "kind", "reason"),
+    [
+        ("https", b"no TLS here\r\n", transports.NotConnected, "SSL"),
+        ("http", b"", ConnectionError, r"^no valid HTTP \(RemoteDisconnected\)$"),
+        ("http", b"hello\r\n", ConnectionError, r"^no valid HTTP \(BadStatusLine\)$"),
+        ("http", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}", ConnectionError, "cut short"),
+    ],
+)
+async def test_only_a_failure_before_the_request_counts_as_not_connected(
+    scheme, answer, kind, reason
+):
+    async def serve(reader, writer):
+        with contextlib.closing(writer):
+            await reader.read(65_536)
+            writer.write(answer)
+
+    with pytest.raises(kind, match=reason) as raised:
+        await fetched(serve, scheme)
+    assert raised.type is kind
+
+
+async def test_a_name_of_dots_is_no_step_to_another_route(monkeypatch):
+    async def echo(reader, writer):
+        with contextlib.closing(writer):
+            target = (await reader.readuntil(b"\r\n\r\n")).split()[1]
+            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + target)
+
+    assert await fetched(echo, path="/a/../.b/./..?c") == b"/a/../.b/./..?c"
+    monkeypatch.setattr(
+        blocking_transport, "proxy_for", lambda url: url
+    )  # The server is its own proxy.
+    assert (await fetched(echo, path="/a/../.b/./..?c")).endswith(b"/a/%2E./.b/%2E/%2E.?c")
+
+
 def test_no_tls_context_is_used_after_gevent_has_replaced_its_class(monkeypatch):
     def context():
-        return transports._connection(yarl.URL("https://localhost"), None, 1)._context
+        return blocking_transport._pool_for("https://localhost").conn_kw["ssl_context"]
 
     assert context() is context()
     patched = type("Patched", (ssl.SSLContext,), {})

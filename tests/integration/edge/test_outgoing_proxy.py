@@ -18,7 +18,7 @@ from presence_actors.client import connect
 from presence_actors.config import Knobs
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.errors import PresenceError
-from presence_actors.runtime import transports
+from presence_actors.runtime import blocking_transport
 from presence_actors.signing.tokens import mint
 from tests.integration.edge.scripted import KEY
 from tests.integration.nginx import self_signed
@@ -110,7 +110,7 @@ async def test_the_client_commands_and_webhooks_use_the_proxy(proxy, scheme):
         async with connect(url, token) as ann:
             await ann.join("lobby")
             await receiver.until([("ann", "online")])
-            transports._tls.cache_clear()
+            blocking_transport._tls.cache_clear()
             assert b'"ann"' in await asyncio.to_thread(get_topic, url, "lobby", token, page=None)
             with Backend(url, key=KEY) as backend:
                 assert await asyncio.to_thread(backend.absent, ["ann", "bo"]) == ["bo"]
