@@ -127,11 +127,11 @@ def restart(
         )
     over_ms = parse_span("--over", over)
     cluster = attach(given.zone, given.address)
-    running = cluster.settings_to_restart()
+    running = cluster.changes.settings_to_restart()
     wanted = given.applied_to(running)
     with given.located_errors(), stages("Checking"):
         print_warnings(given, wanted)
-        cluster.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
+        cluster.changes.restart_with(wanted, refuse_old_tokens=refuse_old_tokens, over_ms=over_ms)
     _follow(cluster, running, wait=wait)
 
 

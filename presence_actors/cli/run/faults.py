@@ -65,7 +65,9 @@ def delay(
     delay_ms = parse_duration("delay", duration)
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
-    report_unreached(cluster.inject("delay", source, target, one_way=one_way, delay_ms=delay_ms))
+    report_unreached(
+        cluster.faults.inject("delay", source, target, one_way=one_way, delay_ms=delay_ms)
+    )
     _print_heal_hint(zone)
 
 
@@ -83,7 +85,7 @@ def loss(
     share = parse_share("loss", fraction)
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
-    report_unreached(cluster.inject("loss", source, target, one_way=one_way, loss=share))
+    report_unreached(cluster.faults.inject("loss", source, target, one_way=one_way, loss=share))
     _print_heal_hint(zone)
 
 
@@ -103,7 +105,7 @@ def clock(
     if offset_ms > _CLOCK_OFFSET_MS_MAX:
         raise ConfigError("offset", offset, "must be at most 1m")
     cluster = attach(zone, address)
-    report_unreached(cluster.shift_clock(actor, -offset_ms if behind else offset_ms))
+    report_unreached(cluster.faults.shift_clock(actor, -offset_ms if behind else offset_ms))
     _print_heal_hint(zone)
 
 

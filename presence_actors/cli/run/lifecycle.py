@@ -121,14 +121,14 @@ def down(
         return
     cluster = Cluster.find(zone, state_dir=folder.path, address=address)
     with stages("Stopping"):
-        if not force and (unsaved := cluster.unsaved()):
+        if not force and (unsaved := cluster.stopping.unsaved()):
             at = "" if address is None else f" --address {address}"
             raise PresenceError(
                 f"cluster {zone} keeps running, as stopping would lose {unsaved}; free or mend "
                 f"the disk, or save the records to another with: {command_for(zone, 'backup FILE')}"
                 f"{at}, and then run: {command_for(zone, 'down --force')}{at}"
             )
-        if not force and (trouble := cluster.backup_trouble()):
+        if not force and (trouble := cluster.stopping.backup_trouble()):
             raise _without_backup(zone, trouble)
         lost = cluster.stop()
     _report_down(zone, lost, cluster.missing_backup)
@@ -184,7 +184,7 @@ def _start(
     from presence_actors.actors.release import require_ray
 
     require_ray()
-    from presence_actors.actors.cluster import start_or_attach
+    from presence_actors.actors.deployment import start_or_attach
 
     with stages("Starting Ray") as report:
         return start_or_attach(

@@ -127,7 +127,7 @@ def _decode(name: str, content: bytes) -> str:
     except UnicodeDecodeError:
         # Excel saves in the system's code page. No threshold, since ids are in no language.
         guess = from_bytes(content, cp_isolation=_CODE_PAGES, threshold=math.inf).best()
-        text = decode_text(guess.output()) if guess else "\0"
+        text = decode_text(guess.output()) if guess and b"\0" not in content else "\0"
     kind = next((kind for mark, kind in _NOT_TEXT.items() if content.startswith(mark)), None)
     if kind or "\0" in text:
         raise UsageError(f"{name} is {kind or 'not text'}", remedy="save the sessions as CSV")

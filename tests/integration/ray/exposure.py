@@ -21,12 +21,12 @@ class Exposure:
     """The processes and files of the local Ray that runs a cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
-        ray = cluster._state.local_ray
+        ray = cluster.state.local_ray
         assert ray is not None
         self._cluster = cluster
         self._ray = ray
         self.ray_folder = Path(ray.folder)
-        self.token_file = cluster._folder.path / local_ray.TOKEN_FILE
+        self.token_file = cluster.folder.path / local_ray.TOKEN_FILE
 
     def listeners(self) -> list[tuple[str, int]]:
         """Return the addresses at which the processes listen."""
@@ -65,7 +65,7 @@ class Exposure:
     def _outputs(self) -> Iterator[tuple[str, bytes]]:
         cluster = self._cluster
         yield "status", repr((cluster.inspect(), cluster.directory(), cluster.settings())).encode()
-        state = [cluster._folder.path / "state.json", *cluster._folder.log_folder().iterdir()]
+        state = [cluster.folder.path / "state.json", *cluster.folder.log_folder().iterdir()]
         for path in (*state, *self.ray_folder.rglob("*")):
             if path.is_file():
                 yield str(path), path.read_bytes()

@@ -113,7 +113,7 @@ def test_scaling_restarts_nothing_and_outlives_its_command_and_its_supervisor(
     cluster: Cluster, crowd: Crowd, states: Path
 ) -> None:
     before = processes(cluster)
-    cluster.inject("delay", "w0", "w1", delay_ms=1)
+    cluster.faults.inject("delay", "w0", "w1", delay_ms=1)
     with socket.create_server(("127.0.0.1", cluster.config.port + 3)):
         with pytest.raises(ConfigError, match="cannot be listened on"):
             scale(cluster, nodes=4)
@@ -121,7 +121,7 @@ def test_scaling_restarts_nothing_and_outlives_its_command_and_its_supervisor(
 
     cluster.scale(nodes=3, wait=False)
     cluster.scale(nodes=4, replicas=3, wait=False)
-    cluster.kill_supervisor()
+    cluster.faults.kill_supervisor()
     other = Cluster.find("a", state_dir=states / "a")
     until(lambda: _is_unchanging(other) or None, within_s=WITHIN_S, what="the change is complete")
     assert StateFolder(states / "a").read().config.nodes == 4

@@ -175,7 +175,7 @@ def test_a_killed_supervisor_restarts_and_recovers_its_directory(cluster: Cluste
     cluster.cut("w0", "w1")
     before = cluster.directory()
     old = cluster.supervisor_process_id()
-    cluster.kill_supervisor()
+    cluster.faults.kill_supervisor()
 
     def restarted() -> Directory | None:
         try:

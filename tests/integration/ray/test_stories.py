@@ -169,7 +169,7 @@ def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
 
 
 def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
-    scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)
+    scenario_cluster.faults.inject("delay", "w0", "w1", delay_ms=3)
     scenario_cluster.heal()
     line = b"FaultsInjected faults=\"[Fault(kind='delay', source='a/w0', target='a/w1', delay_ms=3,"
     exposure = Exposure(scenario_cluster)

@@ -16,7 +16,7 @@ from presence_actors.errors import UsageError
 class FakeCluster(Cluster):
     """A cluster with a fake supervisor that echoes each call."""
 
-    def _ask_supervisor(self, method, *arguments):
+    def ask_supervisor(self, method, *arguments):
         if method == "directory":
             return Directory(retired=("c",), zones=(ZoneReport(ZoneId("b"), 1, []),))
         return [f"{method} {arguments[0]}"]

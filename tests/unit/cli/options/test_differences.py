@@ -92,9 +92,11 @@ def test_the_named_restart_leaves_no_difference(
     ordered: list[Settings] = []
     cluster = SimpleNamespace(
         settings=lambda: running,
-        settings_to_restart=lambda: running,
         config=running.config,
-        restart_with=lambda wanted, **_: ordered.append(wanted),
+        changes=SimpleNamespace(
+            settings_to_restart=lambda: running,
+            restart_with=lambda wanted, **_: ordered.append(wanted),
+        ),
     )
     monkeypatch.setattr(changes, "attach", lambda *_: cluster)
     command = refusal(running, **asked).partition("apply that with: presence ")[2]

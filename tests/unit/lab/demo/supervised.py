@@ -31,7 +31,7 @@ class Supervised(Cluster):
         zone.change("a/w0", faults=self.directory().faults)
         return zone.seats
 
-    def _ask_supervisor(self, method, *arguments):
+    def ask_supervisor(self, method, *arguments):
         return getattr(self.supervision, method)(*arguments)
 
 
