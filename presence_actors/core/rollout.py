@@ -13,6 +13,7 @@ Rules:
 * An actor that serves nobody, because it is broken or never became healthy, is replaced at once.
 """
 
+import enum
 from collections.abc import Sequence
 
 import msgspec
@@ -34,33 +35,83 @@ class Actor(msgspec.Struct, frozen=True):
         return [seat for seat in (self.worker, self.gateway) if seat is not None]
 
 
+class Standing(enum.Enum):
+    """Whether an actor may stay as it is, if it is still wanted."""
+
+    CURRENT = enum.auto()
+    #: It has another release or other settings than wanted, or runs on the wrong machine.
+    OUTDATED = enum.auto()
+    #: Its machine is about to end.
+    ENDING = enum.auto()
+
+
+class Health(enum.Enum):
+    """Whether an actor answers and listens. One that is up can still have an ailment."""
+
+    UP = enum.auto()
+    #: It is up, but has had an ailment ever since this change started it. So it serves nobody.
+    UNPROVEN = enum.auto()
+    #: It is not up, but may still have clients.
+    DOWN = enum.auto()
+    #: It is not up, and serves nobody.
+    BROKEN = enum.auto()
+
+
+class Intake(enum.Enum):
+    """Whether an actor's gateway accepts clients."""
+
+    OPEN = enum.auto()
+    #: It accepts none, though no change drains it: it is not ready, or an operator has drained it.
+    CLOSED = enum.auto()
+    #: A `Drain` has closed it, but proxies may still send it requests, which it answers with 503.
+    DRAINING_UNNOTICED = enum.auto()
+    #: A `Drain` has closed it, and no proxy needs it.
+    DRAINING = enum.auto()
+
+
+class Duty(enum.Enum):
+    """How far an actor's worker is relieved, for a restart."""
+
+    SERVING = enum.auto()
+    RESTING = enum.auto()
+    #: It rests, and has nothing that the other replicas lack.
+    RELEASED = enum.auto()
+
+
 class Running(msgspec.Struct, frozen=True):
     """The reported state of an existing actor."""
 
     actor: Actor
-    #: Whether it has another release or other settings than wanted, or runs on the wrong machine.
-    is_outdated: bool = False
-    #: Whether its machine is about to end, which also makes it outdated.
-    is_ending: bool = False
-    #: Whether it answers and listens.
-    is_up: bool = True
+    standing: Standing = Standing.CURRENT
+    health: Health = Health.UP
+    intake: Intake = Intake.OPEN
+    duty: Duty = Duty.SERVING
     #: Why it cannot be relied on, such as "a/w0 is not synced"; None if it is healthy.
     ailment: str | None = None
-    #: Whether it serves nobody, so that stopping it loses nothing.
-    is_broken: bool = False
-    #: Whether its gateway accepts clients.
-    accepts: bool = True
-    #: Whether a `Drain` keeps its gateway from accepting clients. An operator's drain is not one.
-    is_draining: bool = False
-    #: Whether proxies may still send it requests, which it answers with 503.
-    is_awaited: bool = False
     #: The connections or the sessions of its gateway, whichever are more.
     clients: int = 0
     http_sessions: HttpSessionsView | None = None
     has_shards: bool = False
-    is_resting: bool = False
-    #: Whether its worker rests, and has nothing that the other replicas lack.
-    is_released: bool = False
+
+    @property
+    def is_up(self) -> bool:
+        """Whether it answers and listens."""
+        return self.health in (Health.UP, Health.UNPROVEN)
+
+    @property
+    def serves_nobody(self) -> bool:
+        """Whether stopping it loses nothing."""
+        return self.health in (Health.UNPROVEN, Health.BROKEN)
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether a `Drain` keeps its gateway from accepting clients."""
+        return self.intake in (Intake.DRAINING_UNNOTICED, Intake.DRAINING)
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether a change has begun to take it out of service."""
+        return self.is_draining or self.duty is not Duty.SERVING
 
 
 class Placement(msgspec.Struct, frozen=True):
@@ -129,16 +180,17 @@ def next_step(
         placed: The current placement.
     """
     leaving = pending(wanted, running)
-    if broken := [one.actor for one in leaving if one.is_broken]:
+    if broken := [one.actor for one in leaving if one.serves_nobody]:
         return Stop(broken)
     existing = {one.actor for one in running}
     if missing := [actor for actor in wanted if actor not in existing]:
         return Start(missing)
     if kept := [one for one in running if one.is_draining and one not in leaving]:
         return Undrain(kept[0].actor)
-    staying = [one for one in running if not one.is_ending]
+    staying = [one for one in running if one.standing is not Standing.ENDING]
     for one in running:
-        if one.is_ending and one.accepts and (to := _receivers(one, wanted, staying)):
+        is_ending = one.standing is Standing.ENDING
+        if is_ending and one.intake is Intake.OPEN and (to := _receivers(one, wanted, staying)):
             return Drain(one.actor, to)
     target = _placement(wanted, replicas, running)
     up = {one.actor.worker for one in running if one.is_up}
@@ -154,7 +206,9 @@ def next_step(
 
 def pending(wanted: Sequence[Actor], running: Sequence[Running]) -> list[Running]:
     """Return the actors that have yet to be replaced or removed."""
-    return [one for one in running if one.is_outdated or one.actor not in wanted]
+    return [
+        one for one in running if one.standing is not Standing.CURRENT or one.actor not in wanted
+    ]
 
 
 def _placement(wanted: Sequence[Actor], replicas: int, running: Sequence[Running]) -> Placement:
@@ -178,7 +232,7 @@ def _in_turn(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[Runnin
     return sorted(
         leaving,
         key=lambda one: (
-            not (one.is_draining or one.is_resting),
+            not one.is_leaving,
             one.actor.gateway is not None and one.actor not in wanted,
         ),
     )
@@ -199,9 +253,9 @@ def _take_out(
         http = one.http_sessions
         left = http if http and http.count == one.clients else f"{one.clients} sessions"
         return Wait(f"{actor.gateway} still has {left}", is_bounded=True)
-    if one.has_shards and not one.is_released:
+    if one.has_shards and one.duty is not Duty.RELEASED:
         return Rest(actor)
-    if one.is_awaited:
+    if one.intake is Intake.DRAINING_UNNOTICED:
         return Wait(f"proxies may still use {actor.gateway}", is_bounded=True)
     return Stop([actor])
 
@@ -215,7 +269,9 @@ def _receivers(
     those, the ones with less than an equal share are chosen.
     """
     leaving = pending(wanted, running)
-    others = [one for one in running if one.actor.gateway and one.accepts and one != source]
+    others = [
+        one for one in running if one.actor.gateway and one.intake is Intake.OPEN and one != source
+    ]
     chosen = [one for one in others if one not in leaving] or others
     total = source.clients + sum(one.clients for one in chosen)
     chosen = [one for one in chosen if one.clients * len(chosen) < total] or chosen

@@ -1408,7 +1408,7 @@ MUTANTS: Final = (
     Mutant(
         "never fire a trigger that has rested",
         _PROGRESS,
-        "if watch.entry in (None, row.key):",
+        "if watch.depends_on(row.key):",
         "if watch.absence is not None:",
         _PROMISE,
         "a-reboot-and-two-cuts",

@@ -30,10 +30,14 @@ from presence_actors.core.messages import Layout
 from presence_actors.core.rollout import (
     Actor,
     Drain,
+    Duty,
+    Health,
+    Intake,
     MoveShards,
     Placement,
     Rest,
     Running,
+    Standing,
     Start,
     Step,
     Stop,
@@ -247,37 +251,64 @@ class Reconciler:
         view = inspection.view if inspection and isinstance(inspection.view, GatewayView) else None
         failure = self._failure(actor, described, view, now)
         ailment = failure or self._ailment(actor, inspection)
-        is_broken = (
-            any(one.trouble for one in described)
-            or (supervision.silent_ms(name, now) or 0) >= BROKEN_AFTER_MS
-            or (ailment is not None and name in self._starting)
-        )
-        is_stale = any(one.generation != self._settings.generation for one in described)
-        is_ending = name in self._ending()
-        is_misplaced = is_ending or (self._move is not None and self._move.actor == name)
-        # An actor that an earlier supervisor has created may fail before it can report anything.
-        is_suspect = is_broken and not described and name in supervision.adopted
+        health = self._health(name, described, now, is_up=failure is None, ails=ailment is not None)
         layout, progress, worker = self._layout, supervision.progress(), actor.worker
-        is_draining = view is not None and view.draining == DRAIN_REASON
-        if not is_draining:
-            self._draining.pop(name, None)
         return Running(
             actor,
-            is_outdated=is_stale or is_misplaced or is_suspect,
-            is_ending=is_ending,
-            is_up=failure is None,
+            standing=self._standing(name, described, health),
+            health=health,
+            intake=self._intake(name, view, inspections, now),
+            duty=self._duty(worker),
             ailment=ailment,
-            is_broken=is_broken,
-            accepts=view is not None and view.draining is None and view.ready,
-            is_draining=is_draining,
-            is_awaited=is_draining and self._keeps_port(name, inspections, now),
             clients=0 if view is None else max(view.connections, view.sessions - view.kept),
             http_sessions=inspection.http_sessions if inspection else None,
             has_shards=worker is not None and not is_free_to_stop(worker, layout, progress),
-            is_resting=worker in layout.resting,
-            is_released=worker is not None
-            and is_free_to_restart(worker, layout, progress, shards=self._settings.config.shards),
         )
+
+    def _health(
+        self, actor: str, described: list[Description], now: Instant, *, is_up: bool, ails: bool
+    ) -> Health:
+        if ails and actor in self._starting:
+            return Health.UNPROVEN if is_up else Health.BROKEN
+        if is_up:
+            return Health.UP
+        silent_ms = self._supervision.silent_ms(actor, now) or 0
+        if silent_ms >= BROKEN_AFTER_MS or any(seat.trouble for seat in described):
+            return Health.BROKEN
+        return Health.DOWN
+
+    def _standing(self, actor: str, described: list[Description], health: Health) -> Standing:
+        if actor in self._ending():
+            return Standing.ENDING
+        if self._move is not None and self._move.actor == actor:
+            return Standing.OUTDATED
+        if any(seat.generation != self._settings.generation for seat in described):
+            return Standing.OUTDATED
+        # An actor that an earlier supervisor has created may fail before it can report anything.
+        if health is Health.BROKEN and not described and actor in self._supervision.adopted:
+            return Standing.OUTDATED
+        return Standing.CURRENT
+
+    def _duty(self, worker: NodeName | None) -> Duty:
+        if worker is None or worker not in self._layout.resting:
+            return Duty.SERVING
+        progress, shards = self._supervision.progress(), self._settings.config.shards
+        is_released = is_free_to_restart(worker, self._layout, progress, shards=shards)
+        return Duty.RELEASED if is_released else Duty.RESTING
+
+    def _intake(
+        self,
+        actor: str,
+        view: GatewayView | None,
+        gateways: dict[NodeName, Inspection],
+        now: Instant,
+    ) -> Intake:
+        if view is not None and view.draining == DRAIN_REASON:
+            keeps_port = self._keeps_port(actor, gateways, now)
+            return Intake.DRAINING_UNNOTICED if keeps_port else Intake.DRAINING
+        self._draining.pop(actor, None)
+        is_open = view is not None and view.draining is None and view.ready
+        return Intake.OPEN if is_open else Intake.CLOSED
 
     def _keeps_port(self, actor: str, gateways: dict[NodeName, Inspection], now: Instant) -> bool:
         """Return whether a draining gateway is its machine's last, and proxies may not know yet."""
@@ -358,7 +389,7 @@ class Reconciler:
             action=(before.action if before else "") if isinstance(step, Wait) else text,
             pending=tuple(one.actor.name for one in pending(self._wanted, running)),
             starting=(*(name for name in self._starting if name in ailing), *started),
-            leaving=tuple(one.actor.name for one in running if one.is_draining or one.is_resting),
+            leaving=tuple(one.actor.name for one in running if one.is_leaving),
             is_halted=is_halted,
         )
 

@@ -8,10 +8,14 @@ from msgspec.structs import replace
 from presence_actors.core.rollout import (
     Actor,
     Drain,
+    Duty,
+    Health,
+    Intake,
     MoveShards,
     Placement,
     Rest,
     Running,
+    Standing,
     Start,
     Stop,
     Undrain,
@@ -45,7 +49,8 @@ class Model:
     """Carries out steps, each taking one more round, and fails on any that users would notice."""
 
     def __init__(self, actors: list[Actor], replicas: int, *, outdated: bool = False) -> None:
-        self.running = {actor: Running(actor, is_outdated=outdated) for actor in actors}
+        standing = Standing.OUTDATED if outdated else Standing.CURRENT
+        self.running = {actor: Running(actor, standing) for actor in actors}
         self.storing, self.replicas, self.is_moving = workers_of(actors), replicas, False
         gateways = gateways_of(actors)
         self.places = [gateways[n % len(gateways)] for n in range(CLIENTS)]
@@ -69,13 +74,14 @@ class Model:
         return "unfinished"
 
     def report(self, one: Running) -> Running:
+        is_released = one.duty is Duty.RESTING and one.actor.worker not in self.attached
         return replace(
             one,
             ailment="moving" if self.is_moving else one.ailment,
-            is_up=one.ailment is None,
+            health=Health.UP if one.ailment is None else Health.DOWN,
             clients=self.places.count(one.actor.gateway),
             has_shards=one.actor.worker in self.storing,
-            is_released=one.is_resting and one.actor.worker not in self.attached,
+            duty=Duty.RELEASED if is_released else one.duty,
         )
 
     def update(self, actor: Actor, **fields) -> None:
@@ -95,14 +101,14 @@ class Model:
                 self.is_moving = True
                 self.later.append(self.finish_move)
             case Drain(actor, to):
-                self.update(actor, is_draining=True, accepts=False)
+                self.update(actor, intake=Intake.DRAINING)
                 self.later.append(lambda: self.send_clients(actor.gateway, to))
             case Undrain(actor):
-                self.update(actor, is_draining=False, accepts=True)
+                self.update(actor, intake=Intake.OPEN)
             case Rest(actor):
-                if self.running[actor].is_resting:
+                if self.running[actor].duty is Duty.RESTING:
                     self.attached.discard(actor.worker)
-                self.update(actor, is_resting=True)
+                self.update(actor, duty=Duty.RESTING)
             case Stop(actors):
                 self.stop(actors)
 
@@ -110,7 +116,9 @@ class Model:
         self.storing, self.attached, self.is_moving = {*self.target}, {*self.target}, False
 
     def send_clients(self, source: str, to: list[str]) -> None:
-        assert all(one.accepts for actor, one in self.running.items() if actor.gateway in to)
+        assert all(
+            one.intake is Intake.OPEN for actor, one in self.running.items() if actor.gateway in to
+        )
         leaving = [n for n, place in enumerate(self.places) if place == source]
         for turn, client in enumerate(leaving):
             self.places[client] = to[turn % len(to)]
@@ -162,24 +170,24 @@ def test_a_change_can_be_taken_back_after_any_step(steps):
     model.run(nodes(2), 2, steps=steps)
     assert model.run(nodes(3), 2) is None
     assert {*model.running} == {*nodes(3)}
-    assert all(one.accepts for one in model.running.values())
+    assert all(one.intake is Intake.OPEN for one in model.running.values())
 
 
 def test_an_actor_that_cannot_start_halts_the_change_and_is_named_as_the_cause():
     first, second = nodes(2)
     running = [
-        Running(first, is_outdated=True, ailment="no link to a/w1"),
-        Running(second, is_up=False, ailment="port in use", is_broken=True),
+        Running(first, standing=Standing.OUTDATED, ailment="no link to a/w1"),
+        Running(second, health=Health.BROKEN, ailment="port in use"),
     ]
     assert next_step(nodes(2), 2, running, PLACED) == Wait("port in use")
-    running[1] = replace(running[1], is_outdated=True)
+    running[1] = replace(running[1], standing=Standing.OUTDATED)
     assert next_step(nodes(2), 2, running, PLACED) == Stop([second])
 
 
 def test_no_clients_are_sent_to_a_gateway_that_an_operator_has_drained():
     first, second = nodes(2)
-    running = [Running(first, is_outdated=True), Running(second, accepts=False)]
+    running = [Running(first, standing=Standing.OUTDATED), Running(second, intake=Intake.CLOSED)]
     step = next_step(nodes(2), 2, running, PLACED)
     assert step == Wait("no gateway other than a/g0 accepts clients")
-    running[1] = replace(running[1], is_outdated=True)
+    running[1] = replace(running[1], standing=Standing.OUTDATED)
     assert next_step(nodes(2), 2, running, PLACED) == Drain(second, ["a/g0"])

@@ -81,21 +81,62 @@ _KINDS: Final = (TRIGGER, BACK, PROGRESS, NAMELESS)
 _LOST: Final = LeaveReason.GATEWAY_LOST
 
 
+@dataclass(frozen=True, slots=True)
+class _New:
+    """The watch has not been looked at. No look leads back here."""
+
+    #: No stored progress from before this time counts.
+    floor: WallMs
+
+
+@dataclass(frozen=True, slots=True)
+class _There:
+    """She has an entry, and the record says that she is there."""
+
+    #: Other rows matter only once this one has changed. None if any row can hide her.
+    entry: Key | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Awaited:
+    """Her entry has vanished without a tombstone, as in a restart.
+
+    The record still says that she is there. So she counts as there until she has had her chance to
+    return, as if only her gateway had been lost.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class _Gone:
+    """She has no entry, and the record has this absence. Her triggers count only in this state."""
+
+    absence: Absence
+
+
+type _State = _New | _There | _Awaited | _Gone
+
+
 @dataclass(slots=True)
 class _Watch:
     target: Target
     #: The key of its record.
     key: Key
-    #: No stored progress from before this time counts. None once the watch has been looked at.
-    floor: WallMs | None
+    #: Only `Progress._enter` changes it.
+    state: _State
     triggers: dict[Key, None] = field(default_factory=dict)
-    #: While she is there, the key of one entry. The other rows matter only once that has changed.
-    entry: Key | None = None
-    #: While she is gone: as in the record, and since when by our monotonic clock.
-    absence: Absence | None = None
+    #: The start of her latest absence, by our monotonic clock.
     since: int = 0
     #: The time of the newest row that has changed since the last look.
     changed_at: int = 0
+
+    @property
+    def absence(self) -> Absence | None:
+        """Since when and how she is gone, if she is."""
+        return self.state.absence if isinstance(self.state, _Gone) else None
+
+    def depends_on(self, entry: Key) -> bool:
+        """Return whether a change of this entry can change the state."""
+        return not isinstance(self.state, _There) or self.state.entry in (None, entry)
 
 
 @dataclass(slots=True)
@@ -142,8 +183,7 @@ class Progress:
         self.watches: dict[str, dict[str, _Watch]] = {}
         #: The watches to look at.
         self._changed: OrderedDict[Target, _Watch] = OrderedDict()
-        #: The watches whose entry has vanished without a tombstone, as in a restart. She counts as
-        #: there until she has had her chance to return, as if only her gateway had been lost.
+        #: The watches that are `_Awaited`.
         self._awaited: dict[Target, _Watch] = {}
         self._unwritten: dict[Key, Row] = {}
         #: The keys of records of progress that may have no trigger left.
@@ -181,7 +221,7 @@ class Progress:
                 continue
             self._absences.note(row)
             for watch in filter(None, (users.get(row.key[1]), users.get(ALL))):
-                if watch.entry in (None, row.key):
+                if watch.depends_on(row.key):
                     watch.changed_at = max(watch.changed_at, stamp_wall(row.stamp))
                     self._changed[watch.target] = watch
 
@@ -238,7 +278,7 @@ class Progress:
         else:
             self.misplaced.append(record)
             return
-        if armed.watch.floor is None:
+        if not isinstance(armed.watch.state, _New):
             self._tell([key], is_new_event=is_new)
 
     def _watch(self, target: Target, trigger: Key, *, is_stored: bool) -> _Watch:
@@ -247,7 +287,7 @@ class Progress:
         if (watch := users.get(target[1])) is None:
             horizon = WallMs(self._context.now.wall - self._context.knobs.horizon_ms)
             floor = WallMs(0) if is_stored else max(self._synced_at, horizon)
-            watch = users[target[1]] = _Watch(target, progress_key(trigger), floor)
+            watch = users[target[1]] = _Watch(target, progress_key(trigger), _New(floor))
             self._changed[target] = watch
         return watch
 
@@ -373,7 +413,8 @@ class Progress:
                 continue
             if jump_ms > 0:
                 since = WallMs(absence.since + jump_ms)
-                watch.absence = replace(absence, since=since, jumped_ms=absence.jumped_ms + jump_ms)
+                moved = replace(absence, since=since, jumped_ms=absence.jumped_ms + jump_ms)
+                self._enter(watch, _Gone(moved))
                 self._changed[watch.target] = watch
                 continue
             # The clock may have been ahead when we took the times over.
@@ -394,28 +435,32 @@ class Progress:
         stored, waiting = self._durable.get(watch.key), self._unwritten.get(watch.key)
         return stored if waiting is None or (stored and stored.epoch >= waiting.epoch) else waiting
 
+    def _enter(self, watch: _Watch, state: _State) -> None:
+        watch.state = state
+        self._awaited.pop(watch.target, None)
+        if isinstance(state, _Awaited):
+            self._awaited[watch.target] = watch
+
     def _look(self, watch: _Watch) -> None:
         """Bring a watch and its record in line with the rows, and with each other."""
         wall, record = self._context.now.wall, self._record_of(watch)
         stored = None if record is None else absence_in(record)
         says_there = record is not None and stored is None
-        before, since, is_new = watch.absence, watch.since, watch.floor is not None
+        before, since, is_new = watch.absence, watch.since, isinstance(watch.state, _New)
         seen = self._absences.look(watch.target, wall, was_there=says_there)
-        absence = self._latest_absence(watch, seen, record) if isinstance(seen, Leave) else None
-        watch.entry = None
-        self._awaited.pop(watch.target, None)
-        if absence is not None:
-            self._note_gone(watch, absence)
-            if absence != stored:
-                self._write(watch)
-        elif isinstance(seen, Leave):
-            watch.absence, self._awaited[watch.target] = None, watch
-        else:
+        if not isinstance(seen, Leave):
             # In her own topic, other rows than her entry's can hide her.
-            watch.entry, watch.absence = None if is_of_status(watch.target) else seen.key, None
+            self._enter(watch, _There(None if is_of_status(watch.target) else seen.key))
             if not says_there:
                 self._write(watch, there_at=stamp_wall(seen.stamp))
-        watch.floor, watch.changed_at = None, 0
+        elif (absence := self._latest_absence(watch, seen, record)) is None:
+            self._enter(watch, _Awaited())
+        else:
+            self._count_from(watch, absence)
+            self._enter(watch, _Gone(absence))
+            if absence != stored:
+                self._write(watch)
+        watch.changed_at = 0
         is_new_event = (before and before.ended_at) != (watch.absence and watch.absence.ended_at)
         if is_new or is_new_event or watch.since != since:
             self._tell([*watch.triggers], is_new_event=is_new_event)
@@ -425,8 +470,8 @@ class Progress:
 
         Return None if her entry has vanished, and she may yet return.
         """
-        wall, absence = self._context.now.wall, watch.absence
-        floor = 0 if watch.floor is None else min(max(watch.floor, self._floor), wall)
+        wall, state, absence = self._context.now.wall, watch.state, watch.absence
+        floor = min(max(state.floor, self._floor), wall) if isinstance(state, _New) else 0
         if record is None:
             absence = absence or Absence(wall)
         elif made_by(record) < floor:
@@ -460,14 +505,14 @@ class Progress:
 
         Unless we have seen her entry, `leave` may be only her last contact before a crash.
         """
-        if watch.floor is not None or watch.target in self._awaited:
+        if isinstance(watch.state, _New | _Awaited):
             return False
         ended_at = max(leave.ended_at, watch.absence.ended_at if watch.absence else 0)
         return ended_at >= there_at - self._context.knobs.drift_ms_max
 
-    def _note_gone(self, watch: _Watch, absence: Absence) -> None:
-        """Set the absence of a watch. Its count never moves back."""
-        before, watch.absence = watch.absence, absence
+    def _count_from(self, watch: _Watch, absence: Absence) -> None:
+        """Start or move the count for an absence that a watch is about to take, but never back."""
+        before = watch.absence
         if before is None:
             watch.since = self._instant_of(absence.since)
         elif absence.since > before.since:
