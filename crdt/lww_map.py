@@ -1,8 +1,7 @@
 """The last-writer-wins map: the greatest version received for each key, and a version vector.
 
 `LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
-alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
-equivalent of a local delta that sets the statuses of thousands of rows.)
+alike. It returns the actual changes, and only those feed the fan-out.
 
 The rules of `apply`:
 

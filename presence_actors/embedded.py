@@ -34,14 +34,13 @@ from presence_actors.client import Status, blocking
 from presence_actors.config import NO_DATA, ClusterConfig, Knobs, Times
 from presence_actors.core.effects import NotifyGone
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.ids import ShardId, UserId
+from presence_actors.core.ids import DEFAULT_NAMESPACE, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import LeaveReason
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.http_proxy import bypass_proxy
 from presence_actors.runtime.process import raise_descriptor_limit
-from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.webhooks import webhook_keys
 
 __all__ = ["Server"]

@@ -18,6 +18,7 @@ from presence_actors.backend.results import (
     BlockingTriggers,
 )
 from presence_actors.client.events import Event
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.errors import UsageError
 from presence_actors.runtime.blocking_transport import BlockingTransport
 from presence_actors.runtime.transports import (
@@ -25,7 +26,6 @@ from presence_actors.runtime.transports import (
     finish,
     iterate,
 )
-from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 
 

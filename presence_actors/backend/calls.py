@@ -46,11 +46,11 @@ from presence_actors.client.arguments import (
 from presence_actors.client.events import Event, Status
 from presence_actors.core.attention import Attention, AttentionState
 from presence_actors.core.grants import Scope
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX, QUERY_ROOMS_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import Activity, OwnIntent, Quality, Set, Speak, UserStatus
 from presence_actors.errors import UsageError
 from presence_actors.runtime.transports import Transport
-from presence_actors.signing.claims import DEFAULT_NAMESPACE
 from presence_actors.signing.keys import usual_reading
 from presence_actors.signing.names import Exact, Name, Prefix, names_in, revoked_as
 from presence_actors.signing.slips import slip_in, slip_in_token_key

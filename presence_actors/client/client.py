@@ -55,7 +55,7 @@ from presence_actors.client.room import Room, Watch
 from presence_actors.client.room_uses import RoomUses
 from presence_actors.config import Knobs
 from presence_actors.core.contract import DeadlineReached, Rng
-from presence_actors.core.grants import Action
+from presence_actors.core.grants import GROUP, Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.session import Phase, SessionMachine
@@ -80,7 +80,6 @@ from presence_actors.core.session.interface import (
 )
 from presence_actors.core.session.requests import NAMES_PER_SUB_MAX, in_parts
 from presence_actors.core.vocabulary import (
-    GROUP,
     Activity,
     Amend,
     Bye,

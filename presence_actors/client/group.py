@@ -8,9 +8,10 @@ from msgspec.structs import asdict, replace
 from presence_actors.client.arguments import checked
 from presence_actors.client.batches import Batches
 from presence_actors.client.events import EventStream, GroupCounts, GroupEvent, Members, Refused
+from presence_actors.core.grants import GROUP
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.session.requests import NAMES_PER_SUB_MAX
-from presence_actors.core.vocabulary import GROUP, ClientMessage, Member, Ok, Sub, Unsub, Window
+from presence_actors.core.vocabulary import ClientMessage, Member, Ok, Sub, Unsub, Window
 from presence_actors.errors import UsageError
 
 

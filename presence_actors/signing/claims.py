@@ -7,20 +7,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from presence_actors.core.grants import Grants, Names
-from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.wire.validation import ROOM, identifier, room_topic
-
-__all__ = [
-    "AUDIENCE",
-    "DEFAULT_NAMESPACE",
-    "LIFETIME_RULE",
-    "NAMESPACE_RULE",
-    "Literals",
-    "PermissionClaims",
-    "Rooms",
-    "is_namespace",
-]
 
 LIFETIME_RULE: Final = (
     f"permits and tokens with permissions live at most {PERMISSION_MS_MAX // 86_400_000} days"

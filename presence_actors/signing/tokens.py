@@ -12,11 +12,11 @@ from msgspec import UNSET, UnsetType
 
 from presence_actors.core.entries import PROFILE_FIELD, Meta
 from presence_actors.core.grants import Names, Scope, known_scopes
+from presence_actors.core.ids import DEFAULT_NAMESPACE
 from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.errors import UsageError
 from presence_actors.signing.claims import (
     AUDIENCE,
-    DEFAULT_NAMESPACE,
     LIFETIME_RULE,
     NAMESPACE_RULE,
     Literals,

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from presence_actors.core.grants import GROUP
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant
 from presence_actors.core.session.interface import (
@@ -25,7 +26,6 @@ from presence_actors.core.session.interface import (
 )
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.vocabulary import (
-    GROUP,
     Err,
     ErrorCode,
     GroupCounts,

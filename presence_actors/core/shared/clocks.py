@@ -135,7 +135,7 @@ class PeerClocks:
         return reading.at(now) - sent if reading is not None and reading.node == peer else 0
 
     def late_ms(self, peer: NodeId) -> int:
-        """Return how old a peer's last dated message was. An earlier release dates none."""
+        """Return how old a peer's last dated message was, or 0 if none has come."""
         reading = self._readings.get(name_of(peer))
         return 0 if reading is None else reading.late_ms
 

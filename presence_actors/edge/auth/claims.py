@@ -9,14 +9,13 @@ import msgspec
 
 from presence_actors.core.entries import Meta
 from presence_actors.core.grants import Grants, Names, Permit, Scope, known_scopes
-from presence_actors.core.ids import Namespace, UserId
+from presence_actors.core.ids import DEFAULT_NAMESPACE, Namespace, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ISSUER_AHEAD_MS_MAX, PERMISSION_MS_MAX
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.errors import PresenceError
 from presence_actors.signing.claims import (
     AUDIENCE,
-    DEFAULT_NAMESPACE,
     LIFETIME_RULE,
     NAMESPACE_RULE,
     PermissionClaims,
@@ -24,8 +23,6 @@ from presence_actors.signing.claims import (
 )
 from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.validation import FrameRefused, check_profile, identifier, user_id
-
-__all__ = ["AUDIENCE", "DEFAULT_NAMESPACE", "Claims", "TokenRefused", "naming_the_claim"]
 
 #: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
 _EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000

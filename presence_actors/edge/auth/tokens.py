@@ -22,22 +22,16 @@ import msgspec
 from presence_actors.config import ClusterConfig, IdentityProvider
 from presence_actors.core.entries import PROFILE_FIELD
 from presence_actors.core.grants import Permit, Scope
-from presence_actors.core.ids import UserId
+from presence_actors.core.ids import DEFAULT_NAMESPACE, UserId
 from presence_actors.core.limits import REQUESTS_COOLDOWN_MS
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import ErrorCode, Identity
-from presence_actors.edge.auth.claims import (
-    AUDIENCE,
-    DEFAULT_NAMESPACE,
-    Claims,
-    TokenRefused,
-    naming_the_claim,
-)
+from presence_actors.edge.auth.claims import Claims, TokenRefused, naming_the_claim
 from presence_actors.edge.auth.key_cache import KeyCache
 from presence_actors.edge.auth.keys import PUBLIC_ALGORITHMS, Key, secret_keys
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock
-from presence_actors.signing.claims import NAMESPACE_RULE, is_namespace
+from presence_actors.signing.claims import AUDIENCE, NAMESPACE_RULE, is_namespace
 from presence_actors.signing.tokens import (
     OPEN_PREFIX,
     OPEN_SERVER_PREFIX,

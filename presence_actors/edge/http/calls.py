@@ -21,12 +21,12 @@ from multidict import MultiMapping
 from presence_actors.core.commands import CheckAccess, Command
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.grants import Permit, Scope
-from presence_actors.core.ids import NodeName, UserId
+from presence_actors.core.ids import DEFAULT_NAMESPACE, NodeName, UserId
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.shared.rate_limits import RateLimiter
 from presence_actors.core.views import ZoneSummary
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
-from presence_actors.edge.auth.claims import DEFAULT_NAMESPACE, TokenRefused
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.console_tokens import CONSOLE_PREFIX, verify_console_token
 from presence_actors.edge.auth.headers import bearer
 from presence_actors.edge.driver.driver import GatewayDriver

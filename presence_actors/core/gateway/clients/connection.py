@@ -10,6 +10,7 @@ from presence_actors.core.gateway.access.credentials import Credentials
 from presence_actors.core.gateway.sessions.session import SessionKey
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.views import UserView, is_of_user
+from presence_actors.core.grants import GROUP
 from presence_actors.core.homes import Home
 from presence_actors.core.ids import ConnectionId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now
@@ -22,7 +23,6 @@ from presence_actors.core.limits import (
 from presence_actors.core.shared.lease import LeaseTable, Timer
 from presence_actors.core.shared.rate_limits import TokenBucket
 from presence_actors.core.vocabulary import (
-    GROUP,
     Amend,
     ErrorCode,
     Identity,

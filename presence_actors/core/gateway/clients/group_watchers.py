@@ -12,12 +12,13 @@ from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.clients.connection import Connection
 from presence_actors.core.gateway.state import GatewayState
 from presence_actors.core.gateway.topics.group_index import GroupIndex, Person
+from presence_actors.core.grants import GROUP
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import JITTER_MS
 from presence_actors.core.limits import BRIEF_STALL_MS, GROUP_ROUND_MS
 from presence_actors.core.shared.groups import group_topic
 from presence_actors.core.shared.lease import NEVER
-from presence_actors.core.vocabulary import GROUP, GroupCounts, Members, Window
+from presence_actors.core.vocabulary import GroupCounts, Members, Window
 
 #: A connection gets all frames of a round in one write, so this many are one unit of work.
 _WATCHERS_PER_WORK: Final = 16

@@ -15,12 +15,13 @@ from presence_actors.actors.health.monitor import modes_of
 from presence_actors.cli.examine.checks import privacy_check
 from presence_actors.cli.options.flags import given_options
 from presence_actors.cli.options.table import read_secret
-from presence_actors.edge.auth.claims import AUDIENCE, TokenRefused
+from presence_actors.edge.auth.claims import TokenRefused
 from presence_actors.edge.auth.keys import public_keys
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError
 from presence_actors.links.certificates import load_credentials
 from presence_actors.runtime.operator_files import plain_key
+from presence_actors.signing.claims import AUDIENCE
 from tests.command_line import run_here
 from tests.integration.links.certificates import authority, write_folder
 from tests.key_pairs import KeyPair, jwks
