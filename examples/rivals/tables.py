@@ -19,6 +19,7 @@ FAULTS = {
     "cut": "Cut between zones",
     "cut-pinned": "The same, devices pinned",
     "lost-machine": "Lost machine",
+    "cut-then-lost": "Cut, then lost",
     "lost-zone": "Lost zone",
     "broken-link": "Broken link",
 }
@@ -98,7 +99,7 @@ def tables(runs: list[Run]) -> list[str]:
 def picture(runs: list[Run]) -> Figure:
     """Return both tables as one coloured grid."""
     systems = PRODUCTS | DESIGNS | OURS
-    figure = Figure(figsize=(9.6, 4.7), dpi=130)
+    figure = Figure(figsize=(11.2, 4.7), dpi=130)
     axes = figure.add_axes((0, 0, 1, 1), xlim=(-1.1, len(FAULTS) + 0.05), ylim=(10.1, -2.9))
     axes.set_axis_off()
     title = "During a fault: wrong reports that a user is gone, and the mean wait for a true one"
