@@ -342,6 +342,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     "loan": [Loan(GATEWAY, name_of(GATEWAY), SHARD, ALICE.key, is_answer=True, rows=[ALICE])],
     "detour": [Detour(GATEWAY, name_of(WORKER), 5, [Handover(SHARD, 4, [ALICE])])],
     "timing": [BeatAck(WORKER, [], timing=Timing(1, 2, 3, 4), is_removed=True, is_unsteady=True)],
+    "shard-lags": [BeatAck(WORKER, [], lag_ms=2_000, shard_lags={SHARD: 2_000})],
     "refusals": [BeatAck(WORKER, [], refusals={GATEWAY: Refusal(7, is_final=True)})],
     "several": [
         BeatAck(worker=WORKER, ready=[]),

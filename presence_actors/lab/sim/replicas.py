@@ -20,7 +20,7 @@ from presence_actors.core.limits import SAVE_INTERVAL_MS
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.shared.placement import placed_on, shard_of
-from presence_actors.core.shared.rules import ends_at, has_ended, is_rule
+from presence_actors.core.shared.rules import ends_at, has_ended, is_progress, is_rule
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.stored import ShardKey
 from presence_actors.core.values import INTENT_KEY
@@ -238,14 +238,16 @@ class ReplicaChecks:
                 yield f"{replica} stays, although the shard is placed on {placed}"
 
     def _replicas_agree(self) -> Iterator[str]:
-        """Leave out recent writes, and the rules that a replica may have dropped as ended."""
+        """Leave out recent writes, and what each replica drops in its own time."""
         wall = self._world.now.wall
         ended = WallMs(wall + self._knobs.drift_ms_max)
         for first, second in self._pairs():
             for maps in zip(first.machine.maps(), second.machine.maps(), strict=True):
                 ours, theirs = (self._comparable(source, spread_ms=_SPREAD_MS) for source in maps)
                 for row in (*ours.values(), *theirs.values()):
-                    if stamp_wall(row.stamp) >= wall - _SPREAD_MS or has_ended(row, ended):
+                    is_dropped = is_progress(row) and not (row.key in ours and row.key in theirs)
+                    is_recent = stamp_wall(row.stamp) >= wall - _SPREAD_MS
+                    if is_recent or is_dropped or has_ended(row, ended):
                         ours.pop(row.key, None)
                         theirs.pop(row.key, None)
                 for what in _differences(ours, theirs):

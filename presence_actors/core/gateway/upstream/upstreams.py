@@ -320,6 +320,6 @@ class Upstreams:
                 self._detach(upstream, state)
 
     def _detach(self, upstream: Upstream, state: WorkerState) -> None:
-        self.health.note_last_contact(upstream.health, state)
+        self.health.note_last_contact(upstream, state)
         upstream.detach(self._context.now)
         self.health.is_unsettled = True

@@ -69,13 +69,13 @@ class ZoneHealth:
         """Record the start of a session that began elsewhere, or of a replica in a cursor."""
         self.is_unsettled |= self.restart.note_client(started)
 
-    def note_last_contact(self, health: ShardHealth, state: WorkerState) -> None:
+    def note_last_contact(self, upstream: Upstream, state: WorkerState) -> None:
         """Record how far the news of a shard's replica reaches, as it is late or is being left."""
-        now = self._context.now
+        now, health = self._context.now, upstream.health
         if health.state is ShardState.CURRENT:
             health.last_contact_wall = WallMs(now.wall - now.instant + state.answered)
             # An answer outside the slot leaves older changes behind.
-            health.news_at = Instant(state.answered - state.lag_ms - self._pulse.ms)
+            health.news_at = Instant(state.news_at(upstream.shard) - self._pulse.ms)
 
     # Ticks.
 
@@ -95,7 +95,7 @@ class ZoneHealth:
             state = None if upstream.worker is None else self._workers[upstream.worker]
             is_late = state is not None and state.contact is not PeerState.HEARD
             if state is not None and is_late:
-                self.note_last_contact(health, state)
+                self.note_last_contact(upstream, state)
             health.note_time(self._context.now.instant, self._context.knobs, is_late=is_late)
             health.awaits_clients, health.is_starting = (
                 awaits_clients,
@@ -186,8 +186,7 @@ class ZoneHealth:
             return News(LONG_AGO, found_dead_at)
         if upstream.worker is None or not health.is_current:
             return News(health.news_at, found_dead_at)
-        state = self._workers[upstream.worker]
-        return News(state.answered - state.lag_ms, found_dead_at)
+        return News(self._workers[upstream.worker].news_at(upstream.shard), found_dead_at)
 
     def silent_for(self, upstream: Upstream) -> list[str]:
         """Return the silent servers that put the users of a shard in doubt."""

@@ -111,9 +111,9 @@ class _Seat:
         self.node, self.last_at = gateway, now
         self.put_off_forgiving(now, knobs)
 
-    def put_off_forgiving(self, now: Instant, knobs: Knobs) -> None:
+    def put_off_forgiving(self, troubled_at: int, knobs: Knobs) -> None:
         """Begin anew the time for which the seat must be steady."""
-        self.forgiven_at = now + _RELAPSES_KEPT * knobs.relapse_ms
+        self.forgiven_at = max(self.forgiven_at, troubled_at + _RELAPSES_KEPT * knobs.relapse_ms)
 
 
 class Attendance:
@@ -187,7 +187,8 @@ class Attendance:
         if machine and machine != seat.machine:
             seat.outages, seat.machine = 0, machine  # It has left them behind.
         if beat.is_unanswered and self._is_still_sick(seat, gateway, now):
-            seat.put_off_forgiving(now, self._knobs)
+            # Its trouble is as old as the beat, which may have come over another, late link.
+            seat.put_off_forgiving(now - late_ms, self._knobs)
 
     def _follow_outages(self, seat: _Seat, gateway: NodeId, now: Instant, late_ms: int) -> None:
         arrival, knobs = self._arrival(seat, now), self._knobs
