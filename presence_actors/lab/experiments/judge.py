@@ -31,6 +31,7 @@ from presence_actors.lab.experiments.results import (
     right_share,
 )
 from presence_actors.lab.experiments.schedule import (
+    SETTLED_MS,
     TRAFFIC_STEP_MS,
     Belief,
     History,
@@ -51,8 +52,6 @@ from presence_actors.lab.experiments.truth import (
     views_of,
     without,
 )
-
-__all__ = ["judge"]
 
 # Mistakes.
 
@@ -394,6 +393,9 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> RunRe
     broken = [mistake for mistake in broken if not mistake.belief.shown.is_doubt]
     findings = findings_of(experiment, schedule, views, broken, history.bulk_lost)
     heal_ms = schedule.heal_ms
+    if excused and heal_ms is not None and schedule.end_ms < heal_ms + SETTLED_MS:
+        # Devices that were kept out are still awaited, and so is whoever has left meanwhile.
+        findings = [finding for finding in findings if finding.rule is not Rule.NO_AGREEMENT]
     agreement = [] if heal_ms is None else agreement_of(heal_ms, truths, views)
     during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
     measures, waits_ms = measure_app(experiment, schedule, truths, views)

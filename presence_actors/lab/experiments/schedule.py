@@ -16,39 +16,12 @@ import msgspec
 from presence_actors.errors import Unavailable
 from presence_actors.lab.fault_language import Distribution
 
-__all__ = [
-    "PLAYING",
-    "TRAFFIC_STEP_MS",
-    "Action",
-    "Belief",
-    "DeviceKey",
-    "FellBehind",
-    "Form",
-    "History",
-    "Impairment",
-    "Layout",
-    "Link",
-    "Progress",
-    "Schedule",
-    "Served",
-    "SiteFault",
-    "SiteFaultKind",
-    "Status",
-    "Stranded",
-    "StrategyFailed",
-    "Verb",
-    "impairments",
-    "site_name",
-    "user_name",
-    "watched_sites",
-]
-
 #: (sending site, receiving site).
 Link = tuple[int, int]
 #: (user, 0 for her first device or 1 for her second).
 DeviceKey = tuple[int, int]
 
-_SETTLED_MS: Final = 120_000
+SETTLED_MS: Final = 120_000
 #: Ray gives up no machine that has been silent for less.
 _RAY_WAITS_MS: Final = 13_000
 
@@ -288,7 +261,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         """
         size = self.layout.zone_size
         return [
-            (one.end_ms, one.end_ms + _SETTLED_MS)
+            (one.end_ms, one.end_ms + SETTLED_MS)
             for one in self.faults
             if one.end_ms is not None
             for loses_head in [any(min(link) == max(link) // size * size for link in one.links)]

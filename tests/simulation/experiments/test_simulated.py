@@ -279,3 +279,21 @@ def test_a_change_crosses_a_link_late_although_a_loss_began_after_its_delay() ->
     schedule = _scripted(experiment, Action(5_000, 0, Verb.SET, 0, Status.AWAY))
     ((at_ms, shown),) = _shown(_play(experiment, schedule), site=1, user=0)
     assert (at_ms >= 5_400, shown) == (True, Status.AWAY)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cool_down_ms", [30_000, 120_000])
+def test_a_short_cool_down_does_not_blame_the_wait_for_devices_that_were_kept_out(cool_down_ms):
+    experiment = Experiment(
+        topology="custom",
+        faults=("10s cut c for 12s every 1m until 2m",),
+        sites=3,
+        zones=1,
+        pinned=True,
+        users=40,
+        cool_down_ms=cool_down_ms,
+        settings={"lease_ms": 9_000},
+    )
+    schedule = draw_schedule(experiment, 811)
+    result = judge(experiment, schedule, _play(experiment, schedule))
+    assert (result.verdict, result.findings) == (Verdict.VALID, [])
