@@ -20,15 +20,6 @@ from presence_actors.actors.local.addresses import free_ports
 from presence_actors.actors.local.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 
-__all__ = [
-    "SCRATCH_ZONE",
-    "Launch",
-    "ScratchCluster",
-    "running_cluster",
-    "running_in_children",
-    "scratch_cluster",
-]
-
 SCRATCH_ZONE: Final = "bench"
 #: Enough for the gateways of every benchmark.
 _SCRATCH_PORTS: Final = 8

@@ -20,21 +20,6 @@ from presence_actors.core.shared.ticks import busy_above
 from presence_actors.errors import UsageError
 from presence_actors.links.link import LinkLimits
 
-__all__ = [
-    "FILE_NAME",
-    "TERMS",
-    "Costs",
-    "Hardware",
-    "Largest",
-    "Resource",
-    "Size",
-    "Work",
-    "Workload",
-    "count_work",
-    "decode_costs",
-    "replica_skew",
-]
-
 # --- inputs ---------------------------------------------------------------------------------------
 
 

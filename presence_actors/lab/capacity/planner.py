@@ -25,8 +25,6 @@ from presence_actors.lab.capacity.model import (
 )
 from presence_actors.links.handshake import SHARDS_MAX
 
-__all__ = ["CONNECTIONS_MAX", "MESH", "Estimate", "Limit", "Plan", "Planner"]
-
 #: The limits of a node, those of a machine, and the minimum of one machine for each replica.
 Limit = Literal["cpu", "mesh", "shard", "connections", "memory", "network", "replicas"]
 

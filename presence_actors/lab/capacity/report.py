@@ -14,8 +14,6 @@ from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.lab.capacity.model import Costs, Hardware, Workload
 from presence_actors.lab.capacity.planner import CONNECTIONS_MAX, MESH, Limit, Plan, Planner
 
-__all__ = ["Assumptions", "Report", "Result", "Shortfall", "lines_of", "report_on"]
-
 
 #: {share in the report: its terms}.
 _CPU: Final = {

@@ -4,8 +4,6 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-__all__ = ["Caption", "Recovery", "Situation", "caption_of"]
-
 Phase = Literal["calm", "cutting", "cut", "waiting", "wary", "healed", "killed", "recovered"]
 
 

@@ -35,8 +35,6 @@ from presence_actors.lab.demo.script import (
     Vanish,
 )
 
-__all__ = ["Crowd"]
-
 #: The most cues queued per device. Further cues are dropped, so that the demo does not lag.
 _CUES_MAX: Final = 8
 #: How long a device may take to close its session when the demo ends.

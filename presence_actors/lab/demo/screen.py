@@ -35,8 +35,6 @@ from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 from presence_actors.lab.demo.caption import Caption
 from presence_actors.lab.demo.zones import ZoneSummary
 
-__all__ = ["Frame", "PlainScreen", "Scene", "Screen", "TableScreen", "people_table"]
-
 # --- what a watching client has seen --------------------------------------------------------------
 
 #: The number of log lines to keep.

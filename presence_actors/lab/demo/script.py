@@ -14,26 +14,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = [
-    "PEOPLE_MAX",
-    "ROOMS",
-    "Action",
-    "Arrive",
-    "Choose",
-    "Cue",
-    "Depart",
-    "Device",
-    "Drop",
-    "Hop",
-    "Show",
-    "Speak",
-    "Vanish",
-    "cues",
-    "devices",
-    "homes",
-    "names",
-]
-
 ROOMS: Final = ("lobby", "design", "support", "random")
 PEOPLE_MAX: Final = 200
 

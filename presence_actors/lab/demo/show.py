@@ -46,8 +46,6 @@ from presence_actors.lab.demo.script import ROOMS, cues, homes, names
 from presence_actors.lab.demo.site import Button, PageState, Site
 from presence_actors.lab.demo.zones import GATEWAYS, Zones, ZoneSummary, running_zones
 
-__all__ = ["KNOBS", "Plan", "run"]
-
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 

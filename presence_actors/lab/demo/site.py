@@ -19,8 +19,6 @@ from presence_actors.edge.http.pages import Pages
 from presence_actors.errors import PresenceError
 from presence_actors.lab.demo.caption import Caption
 
-__all__ = ["Button", "PageState", "Site"]
-
 Button = Literal["join", "cut", "heal", "kill"]
 
 _HOST: Final = "127.0.0.1"

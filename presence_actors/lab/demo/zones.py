@@ -22,8 +22,6 @@ from presence_actors.core.views import GatewayView, WorkerView, zone_lags
 from presence_actors.errors import UsageError
 from presence_actors.lab.clusters import Launch, running_cluster, running_in_children
 
-__all__ = ["GATEWAYS", "ZoneSummary", "Zones", "running_zones"]
-
 #: Fewer than the default, so that a small machine can run two zones.
 _SHARDS = 8
 #: The gateways of each zone, and so its ports.

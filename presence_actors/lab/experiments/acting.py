@@ -20,8 +20,6 @@ from presence_actors.lab.experiments.results import Leave
 from presence_actors.lab.experiments.schedule import DeviceKey, Schedule, SiteFault, Status, Verb
 from presence_actors.lab.experiments.truth import Period, Span, Truth, View, overlap_ms, without
 
-__all__ = ["measure_app", "measure_detector", "quantile"]
-
 _HOUR_MS: Final = 3_600_000
 
 

@@ -11,17 +11,6 @@ from presence_actors.config import Knobs
 from presence_actors.errors import ConfigError
 from presence_actors.lab.experiments.fault_lines import read_faults, sites_named
 
-__all__ = [
-    "CUSTOM",
-    "DRAWN",
-    "LIVE_USERS_MAX",
-    "USERS_MAX",
-    "Experiment",
-    "Strategy",
-    "StrategyFile",
-    "Target",
-]
-
 #: Users beyond this number are loaded in bulk, stay online and are not watched.
 LIVE_USERS_MAX: Final = 1_000
 USERS_MAX: Final = 1_000_000

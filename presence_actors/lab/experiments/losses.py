@@ -27,8 +27,6 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 
-__all__ = ["VANISHES_MS", "Journey", "Strays"]
-
 #: Of the devices at a site that is killed or loses its power, this share never returns.
 _VANISHING: Final = 0.25
 #: It counts as crashed so long after the loss.

@@ -27,18 +27,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.sim.shape import SimConfig
 
-__all__ = [
-    "Recorder",
-    "Route",
-    "cluster_config",
-    "gateway_of",
-    "impaired_pairs",
-    "processes_of",
-    "read_status",
-    "watcher_name",
-    "zones_of",
-]
-
 _PRESENT: Final = {
     UserStatus.ONLINE: Status.ONLINE,
     UserStatus.AWAY: Status.AWAY,

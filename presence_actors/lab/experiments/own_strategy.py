@@ -28,8 +28,6 @@ from presence_actors.lab.experiments.strategies import play_model
 from presence_actors.lab.experiments.strategies.model import ModelWorld, Site
 from presence_actors.runtime.operator_files import read_at_most
 
-__all__ = ["OwnStrategy", "own_strategies", "require_free_label"]
-
 _MODULE: Final = "__strategy__"
 #: The command line ends with this status on SIGTERM, wherever the signal finds it.
 _TERMINATED: Final = 128 + signal.SIGTERM

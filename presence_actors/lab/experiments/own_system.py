@@ -12,8 +12,6 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.experiments.definition import Experiment
 from presence_actors.lab.experiments.own_strategy import require_free_label
 
-__all__ = ["OwnSystem", "own_systems"]
-
 
 class OwnSystem(NamedTuple):
     """An adapter."""

@@ -43,17 +43,6 @@ from presence_actors.lab.experiments.topologies import lines_of, topology_named
 from presence_actors.lab.experiments.trace import Excerpt
 from presence_actors.lab.experiments.workload import draw_schedule
 
-__all__ = [
-    "Finished",
-    "Trial",
-    "count_trials",
-    "judged_again",
-    "report_of",
-    "run_trial",
-    "trials_of",
-    "why_left_out",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class _Contender:

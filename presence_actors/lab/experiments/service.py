@@ -15,8 +15,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.experiments.truth import Span, overlap_ms, without
 
-__all__ = ["held_back", "measure_service"]
-
 _KEYS: Final = ("logins", "served_share", "unserved_s")
 
 

@@ -23,16 +23,6 @@ from presence_actors.lab.experiments.schedule import (
     site_name,
 )
 
-__all__ = [
-    "LOSSES",
-    "TOPOLOGIES",
-    "Topology",
-    "faults_of",
-    "layout_of",
-    "lines_of",
-    "topology_named",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Topology:

@@ -29,8 +29,6 @@ from presence_actors.lab.experiments.schedule import site_name
 from presence_actors.lab.experiments.trace_table import BYTES_MAX, Row, Table, read_table
 from presence_actors.lab.experiments.trace_times import Time, Times, is_time_of_day
 
-__all__ = ["Excerpt", "Visit", "merged", "read_trace"]
-
 #: The end of a session that has none.
 _NEVER_MS: Final = 10**15
 #: A run is nearly empty with fewer starts and ends than this, and under a tenth of the file's.

@@ -15,8 +15,6 @@ from charset_normalizer import from_bytes
 from presence_actors.errors import UsageError
 from presence_actors.runtime.operator_files import decode_text
 
-__all__ = ["BYTES_MAX", "ROLES", "Row", "Table", "read_table"]
-
 #: {role: the names of its column without `_FILLERS`, the most telling first}.
 _NAMES: Final = {
     "user": "user username uid account member customer player person subscriber client email name",

@@ -17,8 +17,6 @@ from zoneinfo import ZoneInfo
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
-__all__ = ["ELAPSED", "FORMATS", "UNITS_MS", "Time", "Times", "is_time_of_day"]
-
 
 _ORDERS: Final = {"dmy": "%d %m %Y", "mdy": "%m %d %Y", "ymd": "%Y %m %d"}
 #: {format: (decimal sign, signs between thousands)}.

@@ -18,8 +18,6 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 
-__all__ = ["Period", "Span", "Truth", "View", "overlap_ms", "truths_of", "views_of", "without"]
-
 # The truth.
 
 _TRUE: Final = [status for status in Status if not status.is_doubt]

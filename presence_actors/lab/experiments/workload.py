@@ -21,8 +21,6 @@ from presence_actors.lab.experiments.schedule import (
 from presence_actors.lab.experiments.topologies import faults_of, layout_of
 from presence_actors.lab.experiments.trace import Excerpt, Visit, merged
 
-__all__ = ["draw_schedule"]
-
 _PRESENT_AT_START: Final = 0.8
 #: Of the actions that are neither moves nor crashes, the share of sign-offs. The rest set a status.
 _SIGN_OFFS: Final = 0.3

@@ -12,8 +12,6 @@ from presence_actors.actors.directory import Seat, actors_of
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError
 
-__all__ = ["SimConfig"]
-
 _DERIVED: Final[Any] = UNSET
 
 

@@ -34,8 +34,6 @@ from presence_actors.lab.sim.plan import RunPlan, is_gateway, plan_of
 from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.verdict import Violation
 
-__all__ = ["STARTS", "Restartable", "Starts", "draw_starts"]
-
 STARTS: Final = "starts"
 
 _STEP_MS: Final = 100

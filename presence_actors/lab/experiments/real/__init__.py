@@ -24,8 +24,6 @@ from presence_actors.lab.experiments.schedule import History, Progress, Schedule
 from presence_actors.lab.experiments.topologies import faults_of
 from presence_actors.runtime.process import raise_descriptor_limit
 
-__all__ = ["play", "play_system", "why_left_out"]
-
 #: A device behind a client cut needs three sockets, and as many again while it tries to reconnect.
 _DESCRIPTORS_PER_USER: Final = 6
 _DESCRIPTORS_SPARE: Final = 200

@@ -31,8 +31,6 @@ from presence_actors.lab.experiments.schedule import (
     StrategyFailed,
 )
 
-__all__ = ["AdapterUsers"]
-
 #: The wait for the first `ready`, the most that a process can ask for instead, and the wait for the
 #: answer to a later ping.
 _START_SECONDS: Final = 60.0

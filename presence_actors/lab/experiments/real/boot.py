@@ -17,19 +17,6 @@ from presence_actors.config import Knobs
 from presence_actors.lab.experiments.ours import cluster_config, zones_of
 from presence_actors.lab.experiments.schedule import Layout, SiteFault, site_name
 
-__all__ = [
-    "LINK_SECRET_FILE",
-    "RAY_SETTINGS",
-    "TOKEN_KEY_FILE",
-    "UP_LOG_FILE",
-    "UP_STATUS_FILE",
-    "boot_script",
-    "gateway_port",
-    "heads_of",
-    "returning_heads",
-    "why_unbootable",
-]
-
 #: The files that the script reads in the home folder.
 TOKEN_KEY_FILE: Final = "jwt.key"  # noqa: S105  # a name
 LINK_SECRET_FILE: Final = "cluster.key"  # noqa: S105  # a name

@@ -5,8 +5,6 @@ import contextlib
 from typing import Final, Self
 from urllib.parse import urlsplit
 
-__all__ = ["ClientRelay"]
-
 _CHUNK_BYTES: Final = 65_536
 #: More than the devices of a run, which all connect at once.
 _BACKLOG: Final = 4_096

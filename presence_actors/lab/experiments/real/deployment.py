@@ -16,8 +16,6 @@ from presence_actors.lab.experiments.real.player import Testbed
 from presence_actors.lab.experiments.real.zones import token_for
 from presence_actors.lab.experiments.schedule import Progress, Schedule, SiteFault
 
-__all__ = ["Deployment"]
-
 _SCRIPT_FILE: Final = "boot.sh"
 _START_SECONDS: Final = 600.0
 _POLL_SECONDS: Final = 0.2

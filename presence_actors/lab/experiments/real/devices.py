@@ -56,8 +56,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.runtime.host import MachineHost
 
-__all__ = ["Gateways", "OurUsers"]
-
 #: A device that searches for a site gives each this long to accept its connection.
 _SEARCH_DIAL_SECONDS: Final = 1.0
 #: The close code of a connection that a session abandons.

@@ -32,8 +32,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.experiments.topologies import faults_of, layout_of
 
-__all__ = ["Hosts", "machines_for", "running", "why_left_out"]
-
 
 #: The forms in which a site of ours is a machine with one node.
 _DEPLOYED: Final = (Form.MACHINES, Form.NODES)

@@ -21,8 +21,6 @@ from presence_actors.lab.experiments.real.player import Testbed
 from presence_actors.lab.experiments.real.zones import Place, Zones, running_zones
 from presence_actors.lab.experiments.schedule import Progress, Schedule, SiteFault, SiteFaultKind
 
-__all__ = ["injected", "running"]
-
 
 @contextlib.contextmanager
 def running(

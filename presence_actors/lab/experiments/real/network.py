@@ -30,8 +30,6 @@ from typing import Final, NamedTuple, Self
 
 import psutil
 
-__all__ = ["BRIDGE", "Machine", "Network", "become_root", "why_unavailable"]
-
 #: The name of the bridge's interface.
 BRIDGE: Final = "switch"
 #: The home folder inside every machine. Its content outlives a loss of power.

@@ -5,8 +5,6 @@ from typing import NamedTuple
 
 from presence_actors.lab.experiments.schedule import SiteFault
 
-__all__ = ["Change", "Outages"]
-
 
 class Change(NamedTuple):
     """The sites that have just lost their processes, and those that can now start them again."""

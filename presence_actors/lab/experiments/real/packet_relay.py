@@ -13,8 +13,6 @@ from typing import Final, Self
 from presence_actors.lab.experiments.real.network import BRIDGE, Machine, Network
 from presence_actors.lab.experiments.schedule import Impairment
 
-__all__ = ["PacketRelay"]
-
 _ETH_P_IP: Final = 0x0800
 _SOL_PACKET: Final = 263
 #: Precedes each frame with its offload state. Otherwise a copy would have an unfinished checksum.

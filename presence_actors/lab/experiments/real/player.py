@@ -29,8 +29,6 @@ from presence_actors.lab.experiments.schedule import (
     Verb,
 )
 
-__all__ = ["Player", "Stage", "Testbed", "Users"]
-
 
 class Testbed(Protocol):
     """Running sites, and the means to impair them. All calls block."""

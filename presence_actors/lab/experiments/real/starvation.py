@@ -9,8 +9,6 @@ from typing import Final
 from presence_actors.lab.experiments.real.network import Machine
 from presence_actors.lab.experiments.schedule import FellBehind
 
-__all__ = ["Starvation"]
-
 #: A thread is starved if it has been ready to run, but without a CPU, for half of so long.
 _WINDOW_SECONDS: Final = 5.0
 

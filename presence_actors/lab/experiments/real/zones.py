@@ -22,8 +22,6 @@ from presence_actors.lab.experiments.schedule import Layout, Progress, Schedule
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.signing.tokens import mint
 
-__all__ = ["Place", "Zones", "running_zones", "token_for"]
-
 _SECRET_BYTES: Final = 32
 _POLL_SECONDS: Final = 0.1
 _LINK_SECONDS: Final = 60.0

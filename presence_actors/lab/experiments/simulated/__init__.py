@@ -64,8 +64,6 @@ from presence_actors.lab.sim.cluster.tcp import LinkFault
 from presence_actors.lab.sim.cluster.world import Client, World
 from presence_actors.wire.peer import encode_frame
 
-__all__ = ["play"]
-
 # Bulk users, who stay online without a session machine.
 #
 # A bulk user has an ordinary connection and session at a gateway, which writes, announces and

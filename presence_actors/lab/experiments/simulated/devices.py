@@ -32,8 +32,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.sim.cluster.world import Client, World
 
-__all__ = ["Devices"]
-
 _BALANCER_URL: Final = "ws://balancer/ws"
 
 

@@ -19,8 +19,6 @@ from presence_actors.lab.experiments.schedule import PLAYING, History, Progress,
 from presence_actors.lab.experiments.strategies import gossip, lww, ttl
 from presence_actors.lab.experiments.strategies.model import Devices, ModelWorld, Site, seconds
 
-__all__ = ["Variant", "play_model", "variants"]
-
 
 @dataclass(frozen=True, slots=True)
 class Variant:

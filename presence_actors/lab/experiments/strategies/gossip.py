@@ -34,8 +34,6 @@ from presence_actors.lab.experiments.strategies.model import (
     why_ended,
 )
 
-__all__ = ["ROUND_MS", "start", "start_marking"]
-
 ROUND_MS: Final = 1_000
 #: The variant that marks has no down period. It keeps an end for this long beyond the grace period.
 _END_KEPT_MS: Final = 30_000

@@ -36,8 +36,6 @@ from presence_actors.lab.experiments.strategies.model import (
     why_ended,
 )
 
-__all__ = ["start"]
-
 #: The wall clock at time 0. A real date gives stamps their real size.
 _START_MS: Final = 1_800_000_000_000
 

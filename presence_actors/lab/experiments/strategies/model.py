@@ -30,24 +30,6 @@ from presence_actors.lab.experiments.schedule import (
     impairments,
 )
 
-__all__ = [
-    "Channel",
-    "Devices",
-    "End",
-    "Frame",
-    "ModelWorld",
-    "Session",
-    "SessionKey",
-    "Site",
-    "belief_in_silence",
-    "bulk_users_at",
-    "deciding",
-    "encode_bulk",
-    "initial_sessions",
-    "seconds",
-    "why_ended",
-]
-
 # Time and the network.
 
 #: A healthy link is as fast as in the simulator of our service.

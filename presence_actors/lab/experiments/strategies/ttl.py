@@ -38,8 +38,6 @@ from presence_actors.lab.experiments.strategies.model import (
     why_ended,
 )
 
-__all__ = ["start"]
-
 _STORE_SITE: Final = 0
 _REFRESHES_PER_TTL: Final = 3
 #: A site refreshes its keys in this many groups, at equal intervals. Otherwise one random phase

@@ -28,8 +28,6 @@ from presence_actors.core.stored import (
 )
 from presence_actors.lab.sim.cluster.process import Process
 
-__all__ = ["Disks", "File", "as_strays"]
-
 _WRITE_MS_MAX: Final = 20
 _READ_MS_MAX: Final = 400
 

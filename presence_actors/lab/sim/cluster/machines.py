@@ -69,8 +69,6 @@ from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.plan import RunPlan, node_seats
 from presence_actors.lab.sim.shape import SimConfig
 
-__all__ = ["RETRY_MS_MAX", "Fate", "Machines"]
-
 _ROUND_MS: Final = 500
 #: How long Ray waits for a silent machine, and how long a machine takes to join again.
 _GIVE_UP_MS: Final = (15_000, 30_000)

@@ -36,19 +36,6 @@ from presence_actors.core.replica import ReplicaMachine
 from presence_actors.errors import InvariantBroken
 from presence_actors.wire.peer import decode_frame, encode_frame
 
-__all__ = [
-    "Clog",
-    "Cut",
-    "Disturbed",
-    "Faults",
-    "Frame",
-    "Impairment",
-    "Network",
-    "Pair",
-    "Throttle",
-    "TrafficMeter",
-]
-
 
 _LATENCY_MS: Final = 1
 _JITTER_MS: Final = 2

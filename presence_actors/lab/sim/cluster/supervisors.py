@@ -46,8 +46,6 @@ from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.shape import SimConfig
 from presence_actors.links.connection import LinkInfo
 
-__all__ = ["Hosts", "Supervisor"]
-
 _ROUND_MS: Final = 500
 _DELIVERY_MS_MAX: Final = 100
 #: The time that a process gets to save its changes before it is stopped.

@@ -10,8 +10,6 @@ from presence_actors.core.ids import NodeId
 from presence_actors.lab.fault_language import NEVER, Distribution
 from presence_actors.lab.sim.cluster.world import World
 
-__all__ = ["REDIAL_MS_MAX", "LinkFault", "Tcp"]
-
 #: A link opens again up to this long after a cut.
 REDIAL_MS_MAX: Final = 2_000
 #: An open link breaks after this long without a frame in one direction.

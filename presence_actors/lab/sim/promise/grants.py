@@ -18,8 +18,6 @@ from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.plan import RunPlan, ends_ms
 from presence_actors.lab.sim.promise.judge import ALL, FRESH_MS, NEVER, STATUS, Record, Trigger
 
-__all__ = ["Grants"]
-
 #: The mean time between two grants.
 _PACE_MS: Final = 5_000
 _AFTER_MS: Final = (4_000, 5_000, 15_000)

@@ -19,8 +19,6 @@ from presence_actors.lab.sim.plan import ROOMS
 from presence_actors.lab.sim.promise.judge import STATUS, Interface, Look, Screen, look_of
 from presence_actors.lab.sim.promise.workload import Tapped
 
-__all__ = ["MemberList"]
-
 #: A declaration without an answer is made again after this time.
 _PATIENCE_MS: Final = 1_000
 

@@ -34,8 +34,6 @@ from presence_actors.lab.sim.promise.judge import (
     Record,
 )
 
-__all__ = ["Troubles"]
-
 _ROUND_MS: Final = 1_000
 #: The rounds that a new replica gets to take the data from its peers, or from the files.
 _SYNC_ROUNDS: Final = 4
