@@ -97,7 +97,8 @@ def test_kept_sessions_hold_up_no_rolling_restart_and_outlast_it() -> None:
 @pytest.mark.parametrize("dead", [["a/w2"], ["a/w1", "a/w2"]], ids=["a node", "a whole shard"])
 def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out(dead) -> None:
     """The phone may be on its way back from a gateway that died just after it had vanished."""
-    world = cluster()
+    # Without the overlap, so that the wait lasts well into the restart.
+    world = cluster(knobs=Knobs(grace_gateway_ms=KNOBS.lost_grace_ms))
     (phone,), alice = sign_in(world, [0], USERS[:1]), watcher(world, 3)
     world.drop(phone)
     phone.vanish()

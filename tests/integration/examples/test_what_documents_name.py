@@ -132,4 +132,7 @@ def test_the_published_tables_of_the_rivals_follow_from_the_published_runs() -> 
     assert [one for one in tables.tables(runs) if not any(one in page for page in pages)] == []
     cells = Counter((run["system"], run["fault"]) for run in runs)
     assert set(cells.values()) == {3}
-    assert len(cells) == 8 * len(tables.FAULTS) + 2
+    rivals = [*tables.PRODUCTS, *tables.DESIGNS]
+    due = {(system, fault) for system in (*rivals, *tables.OURS) for fault in tables.FAULTS}
+    not_run = {(system, "cut-then-lost") for system in rivals}
+    assert set(cells) == due - not_run | {("ours-real", "cut")}
