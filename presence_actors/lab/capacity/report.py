@@ -14,7 +14,6 @@ from presence_actors.core.shared.pulse import pulse_ms_of
 from presence_actors.lab.capacity.model import Costs, Hardware, Workload
 from presence_actors.lab.capacity.planner import CONNECTIONS_MAX, MESH, Limit, Plan, Planner
 
-
 #: {share in the report: its terms}.
 _CPU: Final = {
     "connects": ("connect", "subscribe", "bulk_row", "watch", "lookup", "loaded_record"),

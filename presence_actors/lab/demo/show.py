@@ -46,7 +46,6 @@ from presence_actors.lab.demo.script import ROOMS, cues, homes, names
 from presence_actors.lab.demo.site import Button, PageState, Site
 from presence_actors.lab.demo.zones import GATEWAYS, Zones, ZoneSummary, running_zones
 
-
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 

@@ -17,7 +17,6 @@ from zoneinfo import ZoneInfo
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
-
 _ORDERS: Final = {"dmy": "%d %m %Y", "mdy": "%m %d %Y", "ymd": "%Y %m %d"}
 #: {format: (decimal sign, signs between thousands)}.
 _SIGNS: Final = {"decimal-point": (".", ",' "), "decimal-comma": (",", ".' ")}

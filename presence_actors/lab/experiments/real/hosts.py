@@ -32,7 +32,6 @@ from presence_actors.lab.experiments.schedule import (
 )
 from presence_actors.lab.experiments.topologies import faults_of, layout_of
 
-
 #: The forms in which a site of ours is a machine with one node.
 _DEPLOYED: Final = (Form.MACHINES, Form.NODES)
 #: What two cores can carry of ours: in those forms, and if each site is a zone.

@@ -26,7 +26,6 @@ from presence_actors.core.session.interface import (
 from presence_actors.core.vocabulary import Bye, ClientMessage, Err, Ok
 from presence_actors.wire.native import encode_client
 
-
 #: The close code of a connection that broke.
 LOST: Final = 1006
 

@@ -36,7 +36,6 @@ from presence_actors.core.replica import ReplicaMachine
 from presence_actors.errors import InvariantBroken
 from presence_actors.wire.peer import decode_frame, encode_frame
 
-
 _LATENCY_MS: Final = 1
 _JITTER_MS: Final = 2
 #: The longest backlog of a throttled link. Like a real bounded queue, it drops further frames.

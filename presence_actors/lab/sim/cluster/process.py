@@ -17,7 +17,6 @@ from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.lab.sim.cluster.client import Client
 from presence_actors.lab.sim.plan import node_seats
 
-
 #: Initial values of the monotonic clock and the wall clock (an arbitrary time in the past). They
 #: are far apart so that code which confuses them fails.
 INSTANT_START: Final = 5_000
