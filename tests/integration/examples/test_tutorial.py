@@ -1,4 +1,4 @@
-"""Runs each code block of the tutorial, and checks that the app behaves as described."""
+"""Runs each code block of both tutorials, and checks that the app behaves as described."""
 
 import asyncio
 import json
@@ -65,7 +65,9 @@ class Tutorial(NamedTuple):
 
 
 @asynccontextmanager
-async def followed(folder: Path, *more: str, installs: bool = False) -> AsyncIterator[Tutorial]:
+async def followed(
+    folder: Path, *more: str, installs: bool = False, has_chat: bool = False
+) -> AsyncIterator[Tutorial]:
     """Follow the tutorial's steps. Without `installs`, this environment stands in for a new one."""
     blocks = Blocks(*code_blocks("docs/tutorial.md"))
     with Reader(folder) as reader:
@@ -80,7 +82,12 @@ async def followed(folder: Path, *more: str, installs: bool = False) -> AsyncIte
         start_service = partial(reader.starts, ACTIVATE + serve, ready="metrics_urls")
         process, output = start_service()
         cluster = Served(process, **json.loads(re.search(r'{"url".*}', output.read_text())[0]))
-        reader.saves("backend.py", blocks.backend)
+        source = blocks.backend
+        if has_chat:
+            channels, chat_page = code_blocks("docs/chat.md")
+            source = "".join(source.splitlines(keepends=True)[:-3]) + channels
+            reader.saves("chat.html", chat_page)
+        reader.saves("backend.py", source)
         start_backend = partial(reader.starts, blocks.start_backend, ready="Running on")
         backend, output = start_backend()
         reader.saves("index.html", blocks.page)
@@ -254,6 +261,49 @@ async def test_the_page_survives_back_and_reloads_behind_nginx(
         await page.say("Target.createTarget", url="about:blank")
         await page.say("Page.close")
         await ben_sees("offline", "left")
+
+
+@pytest.mark.browser
+async def test_the_chat_shows_members_and_typing_and_pushes_only_to_the_absent(
+    browser_program: str,  # noqa: F811  # as above
+    tmp_path: Path,
+) -> None:
+    async with AsyncExitStack() as stack:
+        tutorial = await stack.enter_async_context(followed(tmp_path, has_chat=True))
+        http = await stack.enter_async_context(_browser())
+        page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "web"))
+        design = f"{tutorial.url}/design/"
+
+        def pushes() -> list[str]:
+            return re.findall(r"push to (\w+)", tutorial.backend_output.read())
+
+        await tutorial.token(http, "cho", "cherry")
+        for path in ("", "permit", "messages"):
+            async with http.get(design + path) as answer:
+                assert answer.status == 403
+        token = await tutorial.token(http, "ben", "banana")
+        async with http.post(design + "messages", data="early"):
+            assert pushes() == ["ann"]
+        await _log_in(page, tutorial)
+        await page.open(design)
+        await _reads(page, "members", "ann is online\nben is offline")
+        await _reads(page, "messages", "ben: early")
+
+        async with connect(tutorial.cluster.urls, token) as ben:
+            async with http.get(design + "permit") as answer:
+                room = await ben.join("design", permit=await answer.text())
+            await _reads(page, "members", "ann is online\nben is online")
+            await room.send("typing", {"typing": True})
+            await _reads(page, "typing", "ben is typing")
+            async with http.post(design + "messages", data="hello"):
+                assert pushes() == []
+            await _reads(page, "messages", "ben: early\nben: hello")
+        await _reads(page, "members", "ann is online\nben is offline")
+        await page.look("text.value = 'bye'")
+        await page.click("#send")
+        await page.until("it is sent", "!text.value && messages.textContent.endsWith('ann: bye')")
+        assert pushes() == ["ben"]
+        assert [one for one in page.complaints if "'source': 'network'" not in one] == []
 
 
 async def _reads(page: Chromium, part: str, text: str) -> None:
