@@ -1,4 +1,4 @@
-"""What the supervisor tells gateways about homes; see decision 42.
+"""What the supervisor tells gateways about homes; see `actors.control.homes`.
 
 A *home* is a number here. A gateway derives it from the namespace and the name that a client gives.
 """

@@ -11,6 +11,16 @@ Rules:
 * An actor is taken out of service only while all actors are healthy, and one at a time.
 * Its gateway drains until it has no session. Its worker then rests until nothing depends on it.
 * An actor that serves nobody, because it is broken or never became healthy, is replaced at once.
+
+A rolling restart must go on if the supervisor crashes, but Ray restarts an actor from its original
+arguments. So the command creates a new supervisor, with the wanted settings and release as its
+arguments. A pure function compares these with what the actors report, and returns the next step.
+Continuing, replacing and undoing a change are thus the same code.
+
+Rejected designs: if the command took the steps, closing the terminal would interrupt them. A new
+node cannot start beside the old one, because it needs the same port and file.
+
+The price: during a rolling restart the zone has one process fewer.
 """
 
 import enum

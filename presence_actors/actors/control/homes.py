@@ -5,6 +5,18 @@ that make room. A home that fits at no gateway is cut into equal parts, as few a
 
 Every limit has a gap below it, down to which a correction goes. Otherwise the clients that come and
 go would keep homes moving.
+
+Users who watch each other are cheapest at one gateway. Names are hashed with a secret to 4,096
+homes, which bounds all tables. To reach one gateway, a URL gets a *route*, which the supervisor has
+seen the proxy lead there, and the gateway's name, by which a sibling on a shared port hands the
+socket over.
+
+Rejected designs: if clients hashed their home into the first URL, a single large tenant would
+arrive at one gateway, and a page would need its token before it dials. Passing frames between
+gateways doubles the work at the sockets.
+
+The price: most first connections of a client with a home take a second handshake. A browser
+remembers the way for later pages.
 """
 
 import math

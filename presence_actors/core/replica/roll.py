@@ -16,6 +16,16 @@ A shard opens from files only if all of these hold (`Roll.lacking`):
 
 A claim ends once a replica has served without its keeper for a while. Whatever only that keeper had
 was missing before the stop too, and is merged if its file returns.
+
+The backup of a clean stop can be trusted too, since its mark is withdrawn before the next
+confirmation.
+
+Rejected designs: demanding every replica's file would need an operator after each blackout that
+takes a disk. Times of day cannot show what a machine did after all others had stopped. A bucket as
+the only witness would make it a part of each failover.
+
+The price: the smaller side of a cut confirms nothing that it alone has. A zone of two machines does
+not start on one.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -7,6 +7,12 @@ their answers wait for the slot. What somebody waits for goes at once (`Stream.r
 Slots follow the wall clock, so both seats of a node send in the same tick, and frames of different
 nodes arrive together. Only the cost depends on that: two nodes need not agree on the time, or even
 on the pulse.
+
+Rejected designs: SWIM probes only some peers, but to promise that what has no mark is fresh, a
+gateway needs a sign of life on every link that could bring it news. A tier of relays adds a hop.
+
+The price: changes reach watchers up to 500 ms later, and a very large service still needs several
+zones.
 """
 
 from functools import lru_cache

@@ -3,6 +3,27 @@
 The work of a zone is counted in events per second and objects in memory. The counts follow from the
 architecture and hold on any machine. Clients, or their homes, are spread over all gateways at
 random, and events arrive independently of each other.
+
+Take Z zones of N nodes, with R replicas of each shard, and C connections that each join r rooms.
+
+A change costs more as the cluster grows. A session has r + 1 entries, and a connect, a disconnect
+and a new status each write all of them. Every zone merges each write R times, and then sends it to
+each gateway that has one of the topic's k subscribers. Those are `N*(1-(1-1/(N*Z))^k)` gateways. On
+200 nodes, a change in a room of 20 goes to 19 gateways. With homes it goes to one; `--at-home` is
+the share of subscribers that are there.
+
+A busy node pays less for each change. A quiet node passes each change on at once, while a busy one
+batches them. CPU use thus rises steeply with the first users, and more slowly later.
+
+An idle cluster has a cost too. Nodes keep telling each other that they are alive, in about `4N^2`
+frames per second, or `2N^2` with a pulse. In the end, this limits the size of a zone. More shards
+even out the load, but each adds idle gossip of its own.
+
+Much of the memory is for sessions that have ended. The replicas of a zone store `C*(r+1)*R`
+entries, and an entry that ends stays as a tombstone for 92 minutes. With sessions of half an hour,
+there are three tombstones for each live entry. Each gateway also has a copy of the topics that its
+clients follow, even of users who are offline, and keeps up to as many users again whom nobody
+watches.
 """
 
 import math

@@ -21,7 +21,7 @@ from tests.integration.node.conftest import js_package, node  # noqa: F401  # fi
 from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
-*TYPESCRIPT, PYTHON, TS_STATUSES, PY_STATUSES, SEEMS_GONE = code_blocks("docs/acting.md")
+PYTHON, PY_STATUSES, SEEMS_GONE = code_blocks("docs/acting.md")
 DESK = ROOT / "examples/desk"
 KEYS = {"TOKEN_KEY": "t" * 32, "WEBHOOK_KEY": "w" * 32}
 #: Takes each line as a call for a lock or as a request, and prints the status as Next.js would.
@@ -84,7 +84,8 @@ class TypeScriptApp:
 
     def __init__(self, folder, stack):
         shutil.copytree(DESK / "lib", folder / "lib")
-        route = TYPESCRIPT[1].replace('"@/', '"./').replace('"next/server"', '"./next"')
+        route = text_of(DESK / "app/api/presence/route.ts")
+        route = route.replace('"@/', '"./').replace('"next/server"', '"./next"')
         (folder / "route.ts").write_text(route)
         (folder / "next.ts").write_text("export const after = setImmediate")
         (folder / "main.ts").write_text(_MAIN)
@@ -248,12 +249,6 @@ def trigger_of(server, user):
 
     (trigger,) = until(found, within_s=5, what=f"{user} has a trigger")
     return trigger.id
-
-
-def test_the_page_shows_the_files_of_the_desk():
-    """The desk's build checks their types."""
-    files = ("lib/locks.ts", "app/api/presence/route.ts", "lib/statuses.ts")
-    assert [text_of(DESK / name) for name in files] == [*TYPESCRIPT, TS_STATUSES]
 
 
 @each_app("python", "typescript", "readme")

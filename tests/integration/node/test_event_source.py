@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 
 import pytest
 
@@ -45,11 +44,8 @@ events.addEventListener("snap", (event) => console.log(event.data))
 
 
 def recipe() -> str:
-    """Return the documented code."""
-    page = text_of(ROOT / "docs/http-api.md")
-    found = re.search(r"```js\n((?:(?!```).)*EventSource.*?)```", page, re.DOTALL)
-    assert found is not None
-    return found[1]
+    """Return the code that the manual says to copy."""
+    return text_of(ROOT / "examples/event_source.js")
 
 
 async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:

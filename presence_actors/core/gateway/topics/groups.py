@@ -3,6 +3,12 @@
 The gateway follows the members like the users of a friend list, so a group has their statuses and
 their doubts, and replicas know nothing of it but its records. An unused index is kept for
 `interest_linger_ms`. After that, the group costs nothing.
+
+Rejected designs: with an index at the group's replica, each status would travel to all shards of
+the user's groups, also if nobody watched, and blocks and doubts would need a second implementation.
+Sending the moves within a window would save a few kB a second, for a protocol that must resume.
+
+The price: each gateway with a watcher holds the whole group, and its first watcher waits for that.
 """
 
 from functools import partial
