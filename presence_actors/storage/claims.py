@@ -7,6 +7,10 @@ nothing, because the original's machine may only be cut off:
 * A claim names its own inode, which a copy of the files does not have.
 * Its process keeps touching it, so a snapshot of the whole disk shows its age.
 * Its process locks it, which another machine with the same folder can see.
+
+Unless Ray runs on loopback, the claim is `ZONE.SEAT.ADDRESS.claim`, touched every 10 s. It has one
+JSON object, with `version` (1), `node` (the incarnation), `address` and `inode`. A claim that is
+damaged, or has another version or inode, is ignored.
 """
 
 import contextlib

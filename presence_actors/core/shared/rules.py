@@ -51,6 +51,12 @@ generation also makes the records of a user who signs up again supersede the era
 of a generation, entries have the flag `RETURNED`.
 
 All rules are stored on disk. A change that the last release cannot skip needs a new file format.
+
+Rejected for forgotten users: tombstones would keep the id in their keys. If the hash's key were
+kept outside the data, a restore without it would bring users back.
+
+The price of markers: each erasure scans all records, and a reader of the files can test a guessed
+id.
 """
 
 import heapq

@@ -19,6 +19,16 @@ In the place of an erased trigger comes a *nameless* one, of the kind `nameless/
 epoch. It has the app's id until it ends, and never the user or the room, whose name may be hers. It
 depends on no rows, so any shard that has it may post it. An ended trigger leaves one too, which
 outranks what another replica makes of an older, armed copy.
+
+An app owns things by room, and needs one signal when it may take them back. Its id names the grant,
+so its handler needs no order, and repeats do no harm. Each replica counts `after` on its own
+monotonic clock; the progress is for those that start later.
+
+Rejected designs: rooms in the status webhook would cost a webhook for each join and leave, even
+where nothing is owned, and would lose a short visit before a crash. Progress inside the trigger's
+record would either outrank a cancellation from behind a cut, or have no order of its own.
+
+The price: the app must call the service at each grant, and nothing reports a join.
 """
 
 from collections.abc import Iterable, Iterator
