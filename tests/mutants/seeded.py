@@ -741,8 +741,8 @@ MUTANTS: Final = (
     Mutant(
         "leave the entries of a lost worker to nobody",
         _REPLICA,
-        "is_leader=is_leader",
-        "is_leader=False",
+        "is_leader = self._gossip.is_zone_leader(now)",
+        "is_leader = False",
         _LOST,
         "act_soon and power",
     ),
@@ -1136,8 +1136,8 @@ MUTANTS: Final = (
     Mutant(
         "end a wait by the clock, without news of all servers",
         _RETURNS,
-        "return news.heard_at >= self.due(",
-        "return news.heard_at > LONG_AGO and now.instant >= self.due(",
+        "return news.heard_at >= due\n",
+        "return news.heard_at > LONG_AGO and now.instant >= due\n",
         _KEPT,
         "resumes_behind",
     ),

@@ -1,7 +1,5 @@
 """The options of `presence bench`, which measures this service beside Node.js with Redis."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
