@@ -165,8 +165,9 @@ def test_each_mutant_matches_the_source_exactly_once():
     assert not report(broken)
 
 
-def test_each_test_that_a_regression_seed_names_exists():
-    named = re.findall(r"\((test_\w+)", text_of(ROOT / "tests/simulation/regressions.txt"))
+def test_each_test_that_a_schedule_names_exists():
+    schedules = "".join(map(text_of, ROOT.glob("tests/simulation/schedules/*.toml")))
+    named = re.findall(r"\((test_\w+)", schedules)
     source = "".join(map(text_of, python_files("tests")))
     assert named
     assert not report([name for name in named if f"def {name}(" not in source])

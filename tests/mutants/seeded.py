@@ -703,8 +703,8 @@ MUTANTS: Final = (
         "presence_actors/core/gateway/upstream/shard.py",
         "self.queue.forward(DURABLE, records)",
         "pass",
-        _PERMISSIONS,
-        "s_authz",
+        _PROMISE,
+        "a-gateway-reaches-two-replicas",
     ),
     Mutant(
         "send the leaves of a blocked user in the diff that all subscribers share",
@@ -1475,7 +1475,7 @@ MUTANTS: Final = (
         "if self._wait(key, self._news()) is Wait.RECEIVER:",
         "if True:",
         _PROMISE,
-        "a-player-returns-while",
+        "players-return-behind-a-cut",
     ),
     Mutant(
         "post a waiting trigger before the input of a stall is read",
@@ -1496,8 +1496,8 @@ MUTANTS: Final = (
     Mutant(
         "count from a leave after which she has returned",
         _PROGRESS,
-        "        if before is None:\n            watch.since = self",
-        "        if before is None and not watch.since:\n            watch.since = self",
+        "        before = watch.absence\n",
+        "        if (before := watch.absence) is None and watch.since:\n            return\n",
         _PROMISE,
         "a-reboot-and-two-cuts",
     ),

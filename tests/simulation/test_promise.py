@@ -307,7 +307,7 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 # --- whole plans, with their judge
 
-#: Each has once broken the promise, or catches a mutant.
+#: Each has once broken the promise, catches a mutant, or has the faults that showed a bug.
 SCHEDULES = {path.stem: path for path in sorted(ROOT.glob("tests/simulation/schedules/*.toml"))}
 IN_THE_GATE = (
     "three-short-cuts",
