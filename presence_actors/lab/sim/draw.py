@@ -31,19 +31,19 @@ from presence_actors.lab.sim.plan import (
 )
 
 # Each table is {choice: its weight}. The cost of a run grows with the square of its machines.
-_SMALL_SHAPES: Final = {(1, 2): 2, (1, 3): 7, (1, 4): 3, (2, 2): 1}
+_SMALL_SHAPES: Final = {(1, 2): 2, (1, 3): 7, (1, 4): 4, (2, 2): 1}
 _NODES: Final = {2: 5, 3: 6, 4: 6, 5: 3, 6: 2, 7: 1, 8: 1}
 _ZONES: Final = {1: 14, 2: 4, 3: 2}
 #: For zones of up to three machines.
 _SMALL_ZONES: Final = {1: 28, 2: 8, 3: 4, 4: 5, 5: 5}
 _GRAY_NODES: Final = {3: 6, 5: 3, 8: 1}
-_LENGTHS_S: Final = {(1, 6): 4, (6, 20): 4, (20, 60): 10, (60, 180): 2}
+_LENGTHS_S: Final = {(1, 6): 4, (6, 20): 4, (20, 60): 10, (60, 180): 5}
 
 #: The faults that real machines have, and with those of single frames.
-_REAL: Final = {"cut": 5, "slow": 3, "crash": 3, "power-off": 4, "pause": 2}
-_ALL: Final = _REAL | {"flap": 1, "frames": 2}
+_REAL: Final = {"cut": 10, "slow": 4, "crash": 3, "power-off": 4, "pause": 2}
+_ALL: Final = _REAL | {"flap": 1, "frames": 3}
 #: {kind of plan: its weight}.
-_KINDS: Final = {"small": 20, "gray": 6, "pool": 5, "wide": 3, "blackout": 3, "large": 1, "lone": 1}
+_KINDS: Final = {"small": 26, "gray": 5, "pool": 4, "wide": 2, "blackout": 3, "large": 1, "lone": 1}
 #: {scenario: the faults of its plans, or its kinds of plan}.
 SCENARIOS: Final[dict[str, Mapping[str, int]]] = {
     "swarm": _KINDS,
@@ -95,6 +95,7 @@ _AFTERMATH_MS: Final = 15_000
 #: Ray has given a silent machine up by then, and started a successor.
 _REPLACED_MS: Final = 40_000
 _FLAPS_MAX: Final = 6
+_REGULARS: Final = 4
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -208,7 +209,7 @@ class _Draw:
     def _small(self) -> None:
         self._shape(*self._pick(_SMALL_SHAPES))
         self.plan = replace(self.plan, knobs=self._pick(_TIMES))
-        self._series(self._random.randint(2, 3))
+        self._series(self._random.randint(2, 4))
 
     def _lone(self) -> None:
         """One fault lasts for as long as the promise allows doubt."""
@@ -339,6 +340,9 @@ class _Draw:
         has_guests = options.scenario == "permissions" or (is_swarm and self._one_in(4))
         if has_guests and not any(" clock " in text for _, _, text in self._lines):
             plan = replace(plan, guests=GUESTS_MAX)
+        plan = replace(
+            plan, regulars=_REGULARS * (options.scenario != "promise" and self._one_in(2))
+        )
         has_pulse, per_beat = self._one_in(2), random.choice([1, 1, 1, 1, 2, 4])
         if has_pulse if options.pulse is None else options.pulse:
             knobs = replace(plan.knobs, pulse_ms=plan.knobs.gateway_beat_ms // per_beat)
@@ -373,7 +377,7 @@ class _Draw:
         elif not self.plan.nodes and self._one_in(4):
             cuts = [f"cut-gateway {self._site()}"]
         else:
-            cuts = [cut(*self._sides(self._site(among)), "->" if self._one_in(6) else "|")]
+            cuts = [cut(*self._sides(self._site(among)), "->" if self._one_in(4) else "|")]
         for what in cuts:
             self._add(at_ms, span_ms, what)
 

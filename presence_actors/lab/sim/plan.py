@@ -92,6 +92,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     people: list[Persona] = []
     #: How many devices of a second tenant take part, whose permissions keep changing.
     guests: int = 0
+    #: How many further devices keep changing their intents, or are kicked.
+    regulars: int = 0
     schedule: list[Line] = []
 
     def config(self, *, has_webhook: bool = False) -> SimConfig:

@@ -34,6 +34,7 @@ class _Promise(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     devices: Annotated[int, msgspec.Meta(ge=1)] | None = None
     people: list[Persona] = []
     guests: Annotated[int, msgspec.Meta(ge=0, le=GUESTS_MAX)] = 0
+    regulars: Annotated[int, msgspec.Meta(ge=0, le=100)] = 0
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
@@ -67,6 +68,7 @@ def read_plan(text: str, seed: int | None = None) -> RunPlan:
         replicas=min(more.replicas, nodes),
         nodes=not more.apart,
         guests=more.guests,
+        regulars=more.regulars,
         knobs=Knobs(**dict(parse_knob(*setting) for setting in file.settings.items())),
     )
     plan.config()
@@ -92,6 +94,7 @@ def text_of(plan: RunPlan) -> str:
     lines += ["apart = true"] * (not plan.nodes)
     lines += [f"spares = {plan.spares}"] * bool(plan.pool)
     lines += [f"guests = {plan.guests}"] * bool(plan.guests)
+    lines += [f"regulars = {plan.regulars}"] * bool(plan.regulars)
     if plan.people != drawn[: len(plan.people)]:
         lines += ["people = [", *(f"    {{ {_pairs(one)} }}," for one in plan.people), "]"]
     elif plan.people != drawn:

@@ -78,6 +78,8 @@ class ReplicaChecks:
         self._vectors: dict[_Place, VersionVector] = {}
         #: {two replicas: their log positions and sizes when their rows were last equal}.
         self._last_equal: dict[tuple[_Place, _Place], tuple[int, ...]] = {}
+        #: {incarnation: when it was last seen to run}.
+        self._alive_ms: dict[NodeId, int] = {}
         #: The workers that could save at the last round.
         self._saving: set[Process] = set()
         self._were_only_in_file: set[tuple[_Place, Row]] = set()
@@ -127,6 +129,7 @@ class ReplicaChecks:
 
     def _first(self, *checkers: _Checker) -> Violation | None:
         self._replicas = self._find_replicas()
+        self._alive_ms |= {seat.node: self._world.elapsed_ms for seat in self._world.running}
         for checker in checkers:
             rule = checker.__name__.replace("_", " ").strip()
             self.cases[rule] += 1
@@ -308,12 +311,13 @@ class ReplicaChecks:
                     yield f"{replica} keeps a tombstone for {age_ms} ms: {row}"
 
     def _unused_state_is_released(self) -> Iterator[str]:
-        """Check that no replica publishes to a gateway that has died."""
-        gateways = {seat.node for seat in self._world.running if is_gateway(seat.name)}
+        """Check that no replica publishes to a gateway that has long been dead."""
+        limit_ms = self._knobs.gateway_lease_ms + self._knobs.grace_gateway_ms + _SPREAD_MS
         for replica in self._replicas:
             for served in replica.machine.inspect().gateways:
-                if served.gateway not in gateways:
-                    yield f"{replica} serves {served.gateway}, which has ended"
+                dead_ms = self._world.elapsed_ms - self._alive_ms.get(served.gateway, 0)
+                if dead_ms > limit_ms:
+                    yield f"{replica} serves {served.gateway}, {dead_ms} ms after its end"
 
     def _repairs_send_little(self) -> Iterator[str]:
         """Check that the rows sent since the last fault are at most three times those needed."""

@@ -14,7 +14,7 @@ from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.nemesis import Nemesis
 from presence_actors.lab.sim.permissions.guests import Guests
-from presence_actors.lab.sim.plan import RunPlan
+from presence_actors.lab.sim.plan import RunPlan, ends_ms
 from presence_actors.lab.sim.promise.events import wrong_events
 from presence_actors.lab.sim.promise.grants import Grants
 from presence_actors.lab.sim.promise.groups import MemberList
@@ -39,6 +39,7 @@ from presence_actors.lab.sim.promise.workload import (
     with_absent,
 )
 from presence_actors.lab.sim.promise.writes import Writes
+from presence_actors.lab.sim.regulars import Regular
 from presence_actors.lab.sim.replicas import ReplicaChecks
 from presence_actors.lab.sim.run import Run
 from presence_actors.lab.sim.verdict import Violation
@@ -89,13 +90,14 @@ class Scenario(Run[Machines]):
         Backend(world, plan.people, record)
         self._writes = Writes(world, plan, record)
         self._guests = Guests(world, plan, self.log) if plan.guests else None
+        self._regulars = [Regular(world, plan, record, index) for index in range(plan.regulars)]
         self.replicas = ReplicaChecks(world, plan)
 
     def steps(self) -> Iterator[int]:
         """Play the faults and up to two more minutes."""
         world, nemesis = self.world, self._nemesis
         last_ms = nemesis.schedule()
-        world.after(last_ms, self.replicas.measure_traffic)
+        world.after(max(map(ends_ms, self.plan.schedule), default=0), self.replicas.measure_traffic)
         while world.elapsed_ms <= last_ms or nemesis.is_faulty:
             yield _STEP_MS
             nemesis.observe(_STEP_MS)
@@ -109,6 +111,8 @@ class Scenario(Run[Machines]):
         for settled_ms in (_SOON_MS, SETTLED_MS):
             yield from self._pass(rested_ms + settled_ms - world.elapsed_ms)
             self._writes.read_all()
+            for regular in self._regulars:
+                regular.read_intent()
             self.replicas.look_at_files()
             yield from self._pass(FRESH_MS)
             yield from self._await_moves()
@@ -165,6 +169,7 @@ class Scenario(Run[Machines]):
         self.record.end = self.world.elapsed_ms
         self._judge = judge = Judge(self.record, settled_ms=settled_ms)
         breaches = self._nemesis.breaches + judge.breaches()
+        breaches += [breach for regular in self._regulars for breach in regular.breaches()]
         if not any(case.startswith("needless doubt") for case in judge.cases):
             breaches.append(Breach(self.record.end, "no use", "no watcher and user were connected"))
         if breaches:

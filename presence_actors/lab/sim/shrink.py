@@ -22,6 +22,8 @@ def shrink(plan: RunPlan, violation: Violation, *, also_users: bool) -> RunPlan:
     if also_users:
         guests = _least(small.guests, lambda count: fails(replace(small, guests=count)))
         small = replace(small, guests=guests)
+        regulars = _least(small.regulars, lambda count: fails(replace(small, regulars=count)))
+        small = replace(small, regulars=regulars)
         devices = _least(
             len(plan.people),
             lambda count: count > 0 and fails(replace(small, people=plan.people[:count])),
