@@ -132,7 +132,6 @@ def test_the_published_tables_of_the_rivals_follow_from_the_published_runs() -> 
     assert [one for one in tables.tables(runs) if not any(one in page for page in pages)] == []
     cells = Counter((run["system"], run["fault"]) for run in runs)
     assert set(cells.values()) == {3}
-    rivals = [*tables.PRODUCTS, *tables.DESIGNS]
-    due = {(system, fault) for system in (*rivals, *tables.OURS) for fault in tables.FAULTS}
-    not_run = {(system, "cut-then-lost") for system in rivals}
-    assert set(cells) == due - not_run | {("ours-real", "cut")}
+    systems = tables.PRODUCTS | tables.DESIGNS | tables.OURS
+    due = {(system, fault) for system in systems for fault in tables.FAULTS}
+    assert set(cells) == due | {("ours-real", "cut")}
