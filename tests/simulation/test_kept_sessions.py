@@ -112,6 +112,17 @@ def test_a_rolling_restart_does_not_begin_a_wait_again_that_is_running_out(dead)
     assert world.run_until(lambda: world.rollout().step is None, 120_000)
 
 
+@pytest.mark.long
+def test_a_shard_that_moves_while_it_awaits_clients_marks_no_user_of_another() -> None:
+    world = cluster()
+    alice = watcher(world, 3)
+    for name in ("a/w1", "a/w2"):
+        world.kill(name, restart_after_ms=5_000)
+    world.run(60_000)
+    world.rollout().restart()
+    assert not world.run_until(lambda: alice.machine.status(USERS[0]).as_of is not None, 30_000)
+
+
 def test_a_watcher_that_crosses_a_cut_doubts_the_entries_that_its_new_gateway_lacks() -> None:
     world = cluster(2)
     alice = watcher(world, 0)

@@ -150,11 +150,15 @@ class ZoneHealth:
         return changed
 
     def _silences_of(self, upstream: Upstream) -> tuple[list[tuple[str, WallMs]], bool]:
-        """Return a shard's silent servers, and whether it is out. A change of replica ends none."""
+        """Return a shard's silent servers, and whether it is out.
+
+        A change of replica ends no silence, and widens no mark to the users of other shards.
+        """
         health, names = upstream.health, upstream.candidates
         own = health.reach.silences()
         if health.cut_off or (self._by_shard[upstream.shard].since and not health.is_current):
-            return own + [(name, health.last_contact_wall) for name in names], health.cut_off
+            is_out = health.cut_off or health.mark is not None
+            return own + [(name, health.last_contact_wall) for name in names], is_out
         if health.awaits_clients and not health.is_starting:
             return own + [(name, health.began) for name in names], True
         return own, False
