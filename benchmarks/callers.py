@@ -20,8 +20,6 @@ from presence_actors.client import blocking
 from presence_actors.lab.bench.meters import Processes
 from presence_actors.signing.webhooks import signature
 
-__all__ = ["SCRIPTS", "Caller", "Scene"]
-
 _KEY: Final = "thirty-two bytes that guard none"
 _HOUR: Final = dt.timedelta(hours=1)
 _ROUND_S: Final = 60.0

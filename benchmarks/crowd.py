@@ -24,8 +24,6 @@ from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.signing.tokens import mint
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
-__all__ = ["Crowd", "Done", "Socket", "frames_of"]
-
 _TEXT, _CLOSE, _PING, _PONG = 0x81, 0x88, 0x89, 0x8A
 _MASKED, _MEDIUM, _LARGE = 0x80, 126, 127
 #: RFC 6455 requires clients to mask frames. A zero key leaves the payload unchanged, while the

@@ -4,8 +4,6 @@ import asyncio
 
 from presence_actors import connect
 
-__all__ = ["MarkCounter"]
-
 
 class MarkCounter:
     """Watches an absent user at each gateway. Run it in an `OwnProcess`."""

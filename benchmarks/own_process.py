@@ -11,8 +11,6 @@ import uvloop
 
 from presence_actors.lab.bench.results import InvalidRun
 
-__all__ = ["OwnProcess"]
-
 _ANSWER_S: Final = 300.0
 
 

@@ -40,8 +40,6 @@ from presence_actors.lab.capacity.model import Resource, Size, Workload
 from presence_actors.lab.clusters import ScratchCluster, scratch_cluster
 from presence_actors.runtime.clock import SystemClock
 
-__all__ = ["CALIBRATION", "CHECKS", "Run", "Sample", "Trial", "measure"]
-
 # --- the clients of a workload --------------------------------------------------------------------
 
 #: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.

@@ -17,8 +17,6 @@ from presence_actors.errors import PresenceError
 from presence_actors.lab.bench.figures import Figure, grid_of, json_of
 from presence_actors.lab.bench.results import InvalidRun, Skipped
 
-__all__ = ["RunContext", "Runner", "cpu_ns"]
-
 
 class RunContext(NamedTuple):
     """What the runner gives to a section."""

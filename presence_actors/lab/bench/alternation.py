@@ -25,8 +25,6 @@ from presence_actors.lab.bench.results import Skipped
 from presence_actors.lab.bench.rooms_load import Crowd, running_crowd
 from presence_actors.lab.bench.systems import System
 
-__all__ = ["alternate"]
-
 #: A longer section of idle clients shows nothing new.
 _IDLE_S_MAX: Final = 10.0
 

@@ -20,8 +20,6 @@ from presence_actors.lab.bench.rooms import Deadlines, measure_system
 from presence_actors.lab.bench.systems import BASELINE, DAY_SYSTEMS, SYSTEMS, System
 from presence_actors.lab.commits import commit_of
 
-__all__ = ["compare"]
-
 #: The time that the last system may need after its last step of the search has started.
 _AFTER_SEARCH_S: Final = 25.0
 

@@ -36,8 +36,6 @@ from presence_actors.lab.bench.results import (
 )
 from presence_actors.lab.bench.systems import BASELINE, DaySystem, Running
 
-__all__ = ["measure_day"]
-
 _POLL_S: Final = 0.5
 _OUT_OF_TIME: Final = "the time of --quick ran out; measure it without --quick"
 

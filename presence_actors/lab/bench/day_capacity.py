@@ -22,8 +22,6 @@ from presence_actors.lab.bench.plan import P99_MS_MAX, DayPlan
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.bench.systems import DaySystem, Running
 
-__all__ = ["Rush", "measure_capacity", "search"]
-
 #: The search starts with this many events per second, and goes in steps of this factor.
 _FIRST_RATE: Final = 100
 _FACTOR: Final = 1.5

@@ -19,8 +19,6 @@ from presence_actors.lab.bench.results import (
 )
 from presence_actors.lab.bench.systems import DaySystem, Running
 
-__all__ = ["DayLoad", "Tally", "started"]
-
 _CONNECT_S_MAX: Final = 300.0
 #: Ends a run that hangs. It is longer than all limits of the sections together.
 _RUN_S_MAX: Final = 1_200.0

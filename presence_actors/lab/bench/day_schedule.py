@@ -14,8 +14,6 @@ import msgspec
 
 from presence_actors.lab.bench.plan import DayPlan
 
-__all__ = ["Event", "Period", "Population", "Schedule", "Session", "checksum_of", "make_schedule"]
-
 _OFFLINE, _ONLINE, _AWAY = 1, 2, 3
 _CODES: Final = {"offline": _OFFLINE, "online": _ONLINE, "away": _AWAY}
 _MODULUS: Final = 2**32

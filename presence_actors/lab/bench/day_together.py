@@ -17,8 +17,6 @@ from presence_actors.lab.bench.meters import Meter, in_turn
 from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.systems import DaySystem, Running
 
-__all__ = ["measure_together"]
-
 #: Connects need both cores, so the systems take short turns at them.
 _CONNECTS_PER_TURN: Final = 1_000
 

@@ -9,8 +9,6 @@ import msgspec
 from rich import box
 from rich.table import Table
 
-__all__ = ["Figure", "Grid", "grid_of", "json_of", "medians_of", "number", "side_by_side"]
-
 _INTEGER_MIN: Final = 100
 
 

@@ -7,8 +7,6 @@ from presence_actors.lab.bench.day_load import DayLoad
 from presence_actors.lab.bench.day_schedule import Event, Period, Population
 from presence_actors.lab.bench.plan import GrowthPlan
 
-__all__ = ["Crowd", "label_of"]
-
 #: Until a gateway has dropped or kept what the visitors watched, on a node's clock.
 _LEAVE_S: Final = 0.15
 

@@ -39,9 +39,6 @@ from presence_actors.lab.bench.plan import GrowthPlan
 from presence_actors.lab.bench.results import InvalidRun
 from presence_actors.lab.bench.systems import DaySystem, Running, running_installed
 
-__all__ = ["measure_growth", "slowed"]
-
-
 #: The settings that decide what a batch holds, and the timeouts that must outlast them.
 _STRETCHED: Final = (
     *("batch_ms", "flush_ms", "gateway_tick_ms", "gossip_interval_ms", "gossip_idle_ms"),

@@ -25,8 +25,6 @@ from presence_actors.lab.bench.installations import Installation
 from presence_actors.lab.bench.meters import cores, in_turn
 from presence_actors.lab.bench.plan import GrowthPlan
 
-__all__ = ["simulate_growth"]
-
 _PROGRAM: Final = Path(__file__).with_name("growth_world.py")
 _TURN_S: Final = 0.15
 #: The size that capacities refer to.

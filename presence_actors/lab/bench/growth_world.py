@@ -33,9 +33,6 @@ from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.wire.native import NativeAdapter, decode_client, decode_server
 
-__all__ = ["Commands"]
-
-
 _START_MS: Final = 4_000
 #: Until all that an event causes has arrived.
 _SETTLE_MS: Final = 300

@@ -13,8 +13,6 @@ from presence_actors.errors import UsageError
 from presence_actors.lab.bench.programs import child_process
 from presence_actors.lab.bench.results import InvalidRun
 
-__all__ = ["COMMAND", "THIS", "Installation", "find_installation"]
-
 #: The arguments of Python that stand for `presence`.
 COMMAND: Final = ("-m", "presence_actors.cli")
 _ASK_S: Final = 120.0

@@ -21,20 +21,6 @@ from presence_actors.core.shared.histogram import BOUNDS_MS
 from presence_actors.lab.bench.results import InvalidRun, Machine
 from presence_actors.lab.bench.systems import Running
 
-__all__ = [
-    "OTHER_SHARE_MAX",
-    "BatchWaits",
-    "Meter",
-    "Processes",
-    "Usage",
-    "busy_cpu_s",
-    "cores",
-    "in_turn",
-    "pin",
-    "this_machine",
-]
-
-
 _LIBC: Final = ctypes.CDLL(None)
 _SCRAPE_S: Final = 60.0
 

@@ -6,21 +6,6 @@ import msgspec
 
 from presence_actors.config import Knobs
 
-__all__ = [
-    "FULL",
-    "FULL_ALTERNATING",
-    "FULL_DAY",
-    "P99_MS_MAX",
-    "QUICK",
-    "QUICK_ALTERNATING",
-    "QUICK_DAY",
-    "QUICK_GROWTH",
-    "DayPlan",
-    "GrowthPlan",
-    "Plan",
-    "Turns",
-]
-
 P99_MS_MAX: Final = 250.0
 #: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
 _CHANGES_PER_CLIENT_MAX: Final = 4

@@ -17,17 +17,6 @@ from typing import Final
 from presence_actors.errors import UsageError
 from presence_actors.lab.bench.results import Skipped
 
-__all__ = [
-    "SOURCES",
-    "allow_clients",
-    "build_node",
-    "child_process",
-    "node_versions",
-    "program_version",
-    "require_program",
-    "wait_for_line",
-]
-
 # --- building -------------------------------------------------------------------------------------
 
 SOURCES: Final = Path(__file__).parent / "raw"

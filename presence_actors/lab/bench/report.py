@@ -23,9 +23,6 @@ from presence_actors.lab.bench.results import (
     Outcome,
 )
 
-__all__ = ["as_markdown", "print_comparison"]
-
-
 #: Merging skips work, so a larger share of merged deliveries gets a warning.
 _MERGED_SHARE_MAX: Final = 0.01
 _DECIMALS_BELOW: Final = 10

@@ -9,26 +9,6 @@ import msgspec
 
 from presence_actors.lab.bench.plan import P99_MS_MAX, DayPlan, Plan
 
-__all__ = [
-    "Changes",
-    "Comparison",
-    "Day",
-    "DayFigures",
-    "DayOutcome",
-    "DayRun",
-    "Figures",
-    "HighestRate",
-    "InvalidRun",
-    "Limit",
-    "Machine",
-    "Outcome",
-    "Skipped",
-    "Status",
-    "medians",
-    "ratios",
-]
-
-
 Status = Literal["measured", "wrong state", "not back", "failed", "left out"]
 
 

@@ -32,9 +32,6 @@ from presence_actors.lab.bench.results import (
 from presence_actors.lab.bench.rooms_load import Crowd, running_crowd
 from presence_actors.lab.bench.systems import Running, System
 
-__all__ = ["Deadlines", "measure_system"]
-
-
 _OUT_OF_TIME: Final = "the time of --quick ran out; measure it with --only"
 
 

@@ -36,21 +36,6 @@ from presence_actors.lab.bench.results import Skipped
 if TYPE_CHECKING:
     from presence_actors.lab.clusters import ScratchCluster
 
-__all__ = [
-    "BASELINE",
-    "DAY_SYSTEMS",
-    "OURS",
-    "SYSTEMS",
-    "DaySystem",
-    "Running",
-    "System",
-    "installed",
-    "running_installed",
-    "running_of",
-    "running_redis",
-    "running_serve",
-]
-
 
 class Running(msgspec.Struct, frozen=True, kw_only=True):
     """A system that accepts clients on loopback."""
