@@ -16,7 +16,7 @@ from presence_actors.core.effects import CommandResult
 from presence_actors.core.entries import entry_ref
 from presence_actors.core.ids import RequestId, UserId
 from presence_actors.core.session import Phase
-from presence_actors.core.vocabulary import Intent, Ok, Set, Unset
+from presence_actors.core.vocabulary import Intent, Ok, OwnIntent, Set, Unset
 from presence_actors.lab.sim.cluster.machines import Machines
 from presence_actors.lab.sim.cluster.process import Process
 from presence_actors.lab.sim.plan import WARM_UP_MS, RunPlan, ends_ms, is_gateway
@@ -38,7 +38,7 @@ class Regular:
         #: The last intent is made as some fault ends, when older ones may still be on their way.
         self._until_ms = self._random.choice([*map(ends_ms, plan.schedule)] or [WARM_UP_MS])
         self._last: tuple[RequestId, Intent] | None = None
-        self._stored: Intent | None = None
+        self._stored: OwnIntent | None = None
         self._was_kicked = False
         self._breaches: list[Breach] = []
         self._sign_in()
