@@ -89,7 +89,8 @@ def test_each_topology_cuts_its_links(topology, cut_links):
 
 
 def test_a_smaller_plan_is_a_part_of_the_whole_one():
-    whole, part = draw_plan(4), draw_plan(4, Options(faults=(0, 2), people=4))
+    whole = next(plan for plan in plans() if len(plan.schedule) > 2)
+    part = draw_plan(whole.seed, Options(faults=(0, 2), people=4))
     assert [line.text for line in part.schedule] == [whole.schedule[at].text for at in (0, 2)]
     assert replace(part, schedule=[]) == replace(whole, schedule=[], people=whole.people[:4])
 
