@@ -8,7 +8,7 @@ All else is up to the real supervisor.
 
 from bisect import bisect
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import IntEnum
 from functools import partial
 from itertools import count
@@ -282,9 +282,12 @@ class Machines(World):
         seed: int = 1,
         zones: Sequence[str] = "a",
         spares: int = 0,
+        schedule: Sequence[Line] = (),
         log: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.seed, self.is_pool = seed, spares > 0
+        #: The clocks that are wrong from the start, and so also in the ids of the first processes.
+        self._wrong_clocks = [line for line in schedule if line.verb == "clock" and not line.at_ms]
         workers = SimConfig.of(config).workers
         self._log, self._chance, size = log, Random(f"{seed}/links"), workers + spares
         #: The machines of all zones, each named after the worker whose home it is.
@@ -333,7 +336,8 @@ class Machines(World):
     def of(cls, plan: RunPlan, log: Callable[[str], None] = lambda _: None) -> Self:
         """Return the running machines of a plan."""
         config = plan.config(has_webhook=True)
-        return cls(config, seed=plan.seed, zones=plan.zones, spares=plan.spares, log=log)
+        seed, zones, spares = plan.seed, plan.zones, plan.spares
+        return cls(config, seed=seed, zones=zones, spares=spares, schedule=plan.schedule, log=log)
 
     def sites_of(self, zone: str) -> list[NodeName]:
         """Return the machines of a zone, its head first."""
@@ -599,7 +603,14 @@ class Machines(World):
         live = [one for one in self.running if named is not None and one.name == named.name]
         return self._chance.choice(live) if live else None
 
+    def _bring_up(self, late: Collection[NodeName]) -> None:
+        for line in self._wrong_clocks:
+            for site in line.sites:
+                self.set_clock(self.sites[site], ahead_ms=int(line.amount))
+        super()._bring_up(late)
+
     def _start(self, name: NodeName, *, first: bool) -> None:
+        self._clock_of = self._next_place or self.home_of(name)
         super()._start(name, first=first)
         for seat in self.processes[name].ticker.seats:
             self.place_of(seat)
