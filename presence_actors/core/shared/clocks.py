@@ -64,6 +64,8 @@ class PeerClocks:
         self._readings: dict[NodeName, _Reading] = {}
         #: {seat on another machine of our zone: that machine}.
         self._machines: dict[NodeName, str] = {}
+        #: {seat: its incarnations that the roster has on that machine}, if it has any.
+        self._voters: dict[NodeName, set[NodeId]] = {}
         #: {machine: how far its wall clock is ahead of our monotonic one}.
         self._offsets: dict[str, int] = {}
         #: The machines whose offset comes from a message of unknown age.
@@ -88,6 +90,10 @@ class PeerClocks:
             hosts |= {name_of(one): at for one, at in lease.voters.items() if name_of(one) in hosts}
         machines |= {name: at for name, at in hosts.items() if at in places.values()}
         self._machines = {name: at for name, at in machines.items() if at != machines[seats[0]]}
+        self._voters = {}
+        for placed in (running, *(lease.voters for lease in (roster.leases if roster else ()))):
+            for node in (one for one in placed if placed[one] == self._machines.get(name_of(one))):
+                self._voters.setdefault(name_of(node), set()).add(node)
         kept = {*self._machines.values()}
         # Among few machines, a lost one still breaks the tie. A mere number does not.
         if sum(not at.isdigit() for at in kept) + 1 < _VOTERS_MIN:
@@ -163,7 +169,8 @@ class PeerClocks:
         reading.lost_ms += lost_ms
         # Without an echo, the first round trip is still under way.
         reading.late_ms = max(0, now - (reading.met if echo is None else echo - reading.lost_ms))
-        if name in self._machines:
+        # A replaced incarnation has the clock of another machine, which must not get two votes.
+        if name in self._machines and sender in self._voters.get(name, (sender,)):
             # A late message shows a clock as slow. So a guess ends once the echo is overdue.
             is_guess = echo is None and reading.late_ms <= self._slack_ms
             late_ms = None if is_guess else reading.late_ms
