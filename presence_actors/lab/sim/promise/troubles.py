@@ -64,6 +64,8 @@ class Troubles:
         #: The faults of single links within a zone. They are no cuts of the record.
         self.links: list[Cut] = []
         self._counted: list[Cut] = []
+        #: Until when some machine fails again and again.
+        self._stutters_until = -1
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
         self._overloads: dict[str, int] = {}
         self._awaits_until: dict[str, int] = {}
@@ -78,6 +80,8 @@ class Troubles:
     def strike(self, machine: str, span_ms: int, *, repeats: bool = False) -> None:
         """Record a fault of a machine, or of a process there."""
         self.note_outage(machine, span_ms, repeats=repeats)
+        if repeats:
+            self._stutters_until = max(self._stutters_until, self._world.elapsed_ms + span_ms)
         self._struck[machine] = max(self._struck.get(machine, 0), self._world.elapsed_ms + span_ms)
         self.note_failover()
 
@@ -132,12 +136,18 @@ class Troubles:
         world.after(_ROUND_MS, self._round)
 
     def _count_broken_links(self) -> None:
-        """Count a link without a way round it as one outage of its ends."""
-        for link in self._cuts():
-            if link in self.links and link not in self._counted:
-                self._counted.append(link)
-                for machine in (*link.side, *link.other):
-                    self.note_outage(machine, link.end - self._world.elapsed_ms)
+        """Count a link without a way round it as one outage of its ends.
+
+        If the way round keeps failing and coming back, they have one outage after the other.
+        """
+        now = self._world.elapsed_ms
+        for link in (link for link in self._cuts() if link in self.links):
+            for machine in (*link.side, *link.other):
+                if link not in self._counted:
+                    self.note_outage(machine, link.end - now)
+                if now <= self._stutters_until:
+                    self.note_outage(machine, 0, repeats=True)
+            self._counted += [link] * (link not in self._counted)
 
     def note_restarts(self) -> None:
         """Find the machines that reach no worker of their zone from before the clients' wait.
