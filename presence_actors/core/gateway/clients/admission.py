@@ -136,6 +136,10 @@ class Admission:
             gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _CLOSED)
             self._connections.close(connection.id, CloseCode.BUSY, "a shard is closed")
             return
+        if not hello.session and gateway.upstreams.beats.awaits_time:
+            # An id from a slow clock would later pass for one from before a restart.
+            self._connections.close(connection.id, CloseCode.BUSY, "the gateway is starting")
+            return
         if hello.dormant_ms >= DORMANT_MS_MAX:
             self._connections.close(connection.id, CloseCode.IDLE, OVERSLEPT)
             return

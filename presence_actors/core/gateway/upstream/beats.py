@@ -60,6 +60,13 @@ class Beats:
         self.tally.note_roster(event.roster, self._context.now.instant)
         self.due = self._context.now.instant
 
+    @property
+    def awaits_time(self) -> bool:
+        """Whether the zone may be about to outvote the clock of this new gateway."""
+        context = self._context
+        is_new = context.now.instant - context.started < context.knobs.peer_silence_ms
+        return is_new and self.clocks.awaits_votes
+
     def note_ack(self, state: WorkerState, ack: BeatAck) -> None:
         """Take the answer of a worker's present incarnation."""
         if ack.wall is not None:  # Otherwise it answers a segment.

@@ -169,6 +169,12 @@ class ZoneHealth:
         return bool(self.silence.since or self.mark.since)
 
     @property
+    def lacks_contact(self) -> bool:
+        """Whether a server is silent. A silence also lasts while a shard only awaits clients."""
+        shards = (one.health for one in self._upstreams)
+        return any(one.reach.silences() or not one.is_current for one in shards)
+
+    @property
     def ends_at(self) -> Instant | None:
         """When the next silence ends by the clock."""
         silences = (self.silence, self.mark, *self._by_shard)
