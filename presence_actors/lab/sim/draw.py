@@ -38,12 +38,22 @@ _ZONES: Final = {1: 14, 2: 4, 3: 2}
 _SMALL_ZONES: Final = {1: 28, 2: 8, 3: 4, 4: 5, 5: 5}
 _GRAY_NODES: Final = {3: 6, 5: 3, 8: 1}
 _LENGTHS_S: Final = {(1, 6): 4, (6, 20): 4, (20, 60): 10, (60, 180): 5}
+_BARRAGE_LENGTHS_S: Final = {(1, 6): 3, (6, 20): 5, (20, 35): 1}
 
 #: The faults that real machines have, and with those of single frames.
 _REAL: Final = {"cut": 10, "slow": 4, "crash": 3, "power-off": 4, "pause": 2}
 _ALL: Final = _REAL | {"flap": 1, "frames": 3}
 #: {kind of plan: its weight}.
-_KINDS: Final = {"small": 26, "gray": 5, "pool": 4, "wide": 2, "blackout": 3, "large": 1, "lone": 1}
+_KINDS: Final = {
+    "small": 16,
+    "barrage": 12,
+    "gray": 4,
+    "pool": 4,
+    "wide": 2,
+    "blackout": 3,
+    "large": 1,
+    "lone": 1,
+}
 #: {scenario: the faults of its plans, or its kinds of plan}.
 SCENARIOS: Final[dict[str, Mapping[str, int]]] = {
     "swarm": _KINDS,
@@ -95,6 +105,7 @@ _AFTERMATH_MS: Final = 15_000
 #: Ray has given a silent machine up by then, and started a successor.
 _REPLACED_MS: Final = 40_000
 _FLAPS_MAX: Final = 6
+_BARRAGE_FAULTS: Final = 12
 _REGULARS: Final = 4
 
 
@@ -141,6 +152,7 @@ class _Draw:
         self._lost: set[str] = set()
         self._first_ms = WARM_UP_MS + self._random.randrange(10_000)
         self._faults: Mapping[str, int] = _REAL if options.scenario == "promise" else _ALL
+        self._lengths_s = _LENGTHS_S
 
     def lines(self) -> list[str]:
         """Complete the plan, and return its schedule."""
@@ -210,6 +222,15 @@ class _Draw:
         self._shape(*self._pick(_SMALL_SHAPES))
         self.plan = replace(self.plan, knobs=self._pick(_TIMES))
         self._series(self._random.randint(2, 4))
+
+    def _barrage(self) -> None:
+        """Short faults keep coming. A run costs by its length, and most bugs need a beginning."""
+        self._shape(*self._pick(_SMALL_SHAPES))
+        self.plan, self._lengths_s = (
+            replace(self.plan, knobs=self._pick(_TIMES)),
+            _BARRAGE_LENGTHS_S,
+        )
+        self._series(_BARRAGE_FAULTS)
 
     def _lone(self) -> None:
         """One fault lasts for as long as the promise allows doubt."""
@@ -313,7 +334,7 @@ class _Draw:
             self._add_clock_and_overload()
 
     def _length_ms(self) -> int:
-        least, most = self._pick(_LENGTHS_S)
+        least, most = self._pick(self._lengths_s)
         return self._random.randrange(1_000 * least, 1_000 * most)
 
     # What comes on top.

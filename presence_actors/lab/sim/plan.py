@@ -24,7 +24,7 @@ from presence_actors.lab.fault_language import NEVER, OF_FRAMES, Line, read_line
 from presence_actors.lab.sim.shape import SimConfig
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 12
+PLAN_VERSION: Final = 13
 ROOMS: Final = ("room:a", "room:b", "room:c")
 #: All devices have come by then.
 WARM_UP_MS: Final = 20_000
