@@ -136,17 +136,24 @@ class Detours:
         if (peer := self.peers.get(name_of(frame.sender))) is None:
             return
         if peer.node != frame.sender:
+            if self._is_outdone(peer, frame.sender, now):
+                return
             peer.node, peer.newest = frame.sender, LONG_AGO
         peer.seen_at = now
         span_ms = self._knobs.peer_silence_ms
         has_detours = frame.messages and isinstance(frame.messages[0], Detour)
         if has_detours and (probe := self._probe_in(frame)):
             # A probe is as late as the frames that came round, plus its lag behind them.
-            late_ms += peer.newest - probe.sent
+            late_ms += max(0, peer.newest - probe.sent)
         elif now - peer.detoured_at < span_ms <= now - peer.heard_at:
             return  # `late_ms` may be that of a frame which has overtaken this one.
         if late_ms < self._late_ms:
             peer.heard_at = now
+
+    def _is_outdone(self, peer: _Peer, node: NodeId, now: Instant) -> bool:
+        """Return whether we hear a newer incarnation. An old one may run on, or only be late."""
+        is_older = peer.node is not None and is_newer(peer.node, node)
+        return is_older and now - peer.seen_at < self._knobs.peer_silence_ms
 
     def _probe_in(self, frame: MessagesReceived) -> Detour | None:
         """Return the sender's probe. It may follow what we are to carry to others."""
@@ -166,9 +173,9 @@ class Detours:
             return False, []
         oldest = now - self._knobs.peer_silence_ms
         if peer.node != detour.sender:
-            # A replaced incarnation may still run. As with links, only one has the name.
-            is_older = peer.node is not None and is_newer(peer.node, detour.sender)
-            if self._inbound(peer, now) is _Inbound.DIRECT or (is_older and peer.seen_at > oldest):
+            # As with links, only one incarnation has the name.
+            is_direct = self._inbound(peer, now) is _Inbound.DIRECT
+            if is_direct or self._is_outdone(peer, detour.sender, now):
                 return False, []
             peer.node, peer.newest = detour.sender, LONG_AGO
         peer.seen_at, peer.newest = now, max(peer.newest, detour.sent)

@@ -177,7 +177,6 @@ class Admission:
         if session is None:
             if (started := session_start(hello.session or "")) is not None:
                 gateway.upstreams.health.note_client(started)
-                gateway.upstreams.health.restart.count_return(started)
             return gateway.registry.admit(identity, hello, session_id, status)
         if hello.resume < session.resume:
             return None

@@ -74,19 +74,20 @@ class Restart:
         is_recent = context.now.wall - context.returns.restart_ms < began
         return is_recent and started + context.knobs.drift_ms_max < began
 
-    def count_return(self, started: WallMs) -> None:
-        """Record a resumed session by its start.
+    def count_return(self, started: WallMs, *, replica_began: WallMs) -> None:
+        """Record a resumed session by its start, if its replica does not know it.
 
         A crowd that arrives as the wait runs out shows a queue before the gateway, such as in a
-        proxy. The clients that are still in it are being kept out. That is only a guess, since
-        clients that roam look the same, so it ends after a second wait.
+        proxy. The clients that are still in it are being kept out. That is only a guess, so it
+        ends after a second wait. A young replica also lacks the sessions that were back long ago.
         """
         context, now = self._context, self._context.now.instant
         grace_ms, wait_ms = context.knobs.grace_connection_ms, context.returns.restart_ms
         if not self._is_waiting or started >= self._zone_began:
             return
         self._returned += 1
-        if not wait_ms - grace_ms <= now - self._running_since < 2 * wait_ms:
+        is_young = context.now.wall - replica_began < wait_ms // 2
+        if is_young or not wait_ms - grace_ms <= now - self._running_since < 2 * wait_ms:
             return
         self._late.append(now)
         while self._late[0] < now - grace_ms:

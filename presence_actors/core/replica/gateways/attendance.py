@@ -37,7 +37,7 @@ class _Arrival(Enum):
 
     #: Without a gap.
     IN_STEP = auto()
-    #: After a gap. That is a new outage, unless most machines had the gap too.
+    #: After a gap. That is a new outage, unless half of the others had the gap too.
     AFTER_GAP = auto()
     #: After a gap, and all beats since the previous gap were late. The seat is *behind*: its queue
     #: is still emptying, so this is the same outage.
@@ -211,14 +211,14 @@ class Attendance:
         return _Arrival.BEHIND if seat.is_behind else _Arrival.AFTER_GAP
 
     def _is_gap_shared(self, seat: _Seat, now: Instant) -> bool:
-        """Return whether most third machines fell silent too, so that the fault is ours."""
+        """Return whether half of the third machines fell silent too, so that it is not to blame."""
         span_ms, ends = self._gap_ms, {seat.machine, *self._own_machines()}
         others = [other for other in self._seats.values() if other.machine not in ends]
         gaps = (
             other.heard_at if now - other.heard_at >= span_ms else other.lost_at for other in others
         )
         shared = sum(at is not None and abs(at - seat.heard_at) < span_ms for at in gaps)
-        return 2 * shared > len(others)
+        return 2 * shared >= max(1, len(others))
 
     def _fault_of(self, gateway: NodeId, now: Instant) -> _Health | None:
         """Return `UNSTEADY` or `SICK` if a gateway is so, while most are well and can stand in."""

@@ -109,6 +109,7 @@ def test_a_welcome_lists_each_url_once_and_many_out_of_order() -> None:
     """Neighbours share a machine, and a client that tried them in turn could waste its grace."""
     stage = Stage()
     workers = [Worker(worker, worker) for worker in stage.replicas]
+    stage.passes(1_000)  # Among so many machines, a new gateway awaits the votes on its clock.
 
     def listed(urls: list[str], version: int) -> list[str]:
         named = {NodeName(f"a/g{index:02}"): url for index, url in enumerate(urls)}

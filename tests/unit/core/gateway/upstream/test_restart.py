@@ -55,16 +55,24 @@ def test_a_client_that_is_younger_than_a_worker_shows_no_restart() -> None:
 
 
 @pytest.mark.parametrize(
-    ("first_ms", "gap_ms", "is_crowd"),
-    [(63_000, 500, True), (50_000, 500, False), (63_000, 1_000, False), (156_000, 500, False)],
-    ids=["late", "early", "a trickle", "clients that roam long afterwards"],
+    ("first_ms", "gap_ms", "replica_ms", "is_crowd"),
+    [
+        (63_000, 500, 0, True),
+        (50_000, 500, 0, False),
+        (63_000, 1_000, 0, False),
+        (156_000, 500, 0, False),
+        (63_000, 500, 60_000, False),
+    ],
+    ids=["late", "early", "a trickle", "long afterwards", "at a replica that has restarted again"],
 )
-def test_only_many_clients_at_once_near_the_end_of_a_wait_show_a_queue(first_ms, gap_ms, is_crowd):
+def test_only_many_clients_at_once_near_the_end_of_a_wait_show_a_queue(
+    first_ms, gap_ms, replica_ms, is_crowd
+):
     restart = Restart(context := Context(G0, Knobs(), at(0)))
     restart.shows_unknown(has_whole=False, has_awaiting=True)
     for number in range(30):
         context.now = at(first_ms + number * gap_ms)
-        restart.count_return(WALL - MINUTE)
+        restart.count_return(WALL - MINUTE, replica_began=WALL + replica_ms)
     assert (context.returns.kept_out_until(context.now) > 0) is is_crowd
 
 
