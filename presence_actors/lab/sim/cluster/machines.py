@@ -19,6 +19,7 @@ import msgspec
 
 from presence_actors.actors.control.fitness import Fitness
 from presence_actors.actors.control.reconciler import Removal
+from presence_actors.actors.control.supervision import Fetch
 from presence_actors.actors.directory import Machine
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
@@ -164,14 +165,15 @@ class _Ray(Hosts):
         self._machines.kill(name, restart_after_ms=None)
 
     def carry_file(
-        self, worker: NodeName, source: str, target: str, *, is_copy: bool = False
+        self, worker: NodeName, source: str, target: str, fetch: Fetch | None = None
     ) -> bool:
-        disks, heir = self._machines.disk_on, self._machines.processes[worker]
+        name, is_copy = (fetch.heir.name, fetch.is_copy) if fetch else (worker, False)
+        disks, heir = self._machines.disk_on, self._machines.processes[name]
         if not (self.reaches(source) and self.reaches(target)):
             return False
         if worker not in disks[source].files:
             return True
-        if not heir.alive and worker not in disks[target].files:
+        if name == worker and not heir.alive and worker not in disks[target].files:
             files = disks[source].files
             disks[target].files[worker] = files[worker].copy() if is_copy else files.pop(worker)
             return True
@@ -180,7 +182,7 @@ class _Ray(Hosts):
         if self._fetched.get((source, worker)) is not heir:
             self._fetched[source, worker] = heir
             read = as_strays([disks[source].files[worker]], DiskRead(is_own_read=False))
-            self._machines.tell(worker, read)
+            self._machines.tell(name, read)
         elif not heir.worker.inspect(digests=False).handing_over:
             del self._fetched[source, worker]
             if is_copy:

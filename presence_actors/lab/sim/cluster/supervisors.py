@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from presence_actors.actors.control.levelling import ROUND_MS, Leveller
 from presence_actors.actors.control.reconciler import DRAIN_REASON, Reconciler, Removal
 from presence_actors.actors.control.succession import Succession
-from presence_actors.actors.control.supervision import STARTUP_WAIT_MS, Supervision
+from presence_actors.actors.control.supervision import STARTUP_WAIT_MS, Fetch, Supervision
 from presence_actors.actors.directory import (
     Description,
     Directory,
@@ -145,12 +145,7 @@ class Hosts:
             self._world.kill(name, restart_after_ms=None)
 
     def carry_file(
-        self,
-        _worker: NodeName,
-        _source: str,
-        _target: str,
-        *,
-        is_copy: bool = False,  # noqa: ARG002
+        self, _worker: NodeName, _source: str, _target: str, _fetch: Fetch | None = None
     ) -> bool:
         """Move or copy the file of an ended worker. Return False if that must be tried again."""
         return True
@@ -394,8 +389,7 @@ class Supervisor:
             if node in gateways:
                 supervision.note_ended([node])
             elif (fetch := supervision.plan_fetch(node, at)) and (
-                fetch.heir.host == at
-                or carry(name_of(node), at, fetch.heir.host, is_copy=fetch.is_copy)
+                fetch.heir.host == at or carry(name_of(node), at, fetch.heir.host, fetch)
             ):
                 supervision.note_fetched(node, fetch)
 
