@@ -18,6 +18,7 @@ from presence_actors.cli.run import (
     serve,
 )
 from presence_actors.config import refuse_removed
+from presence_actors.errors import UsageError
 from presence_actors.lab.bench import command as bench
 from presence_actors.lab.capacity import command as plan
 from presence_actors.lab.demo import command as demo
@@ -44,6 +45,8 @@ _SECTIONS: Final = {
     "Simulate and measure": ("sim", "experiment", "bench", "plan"),
 }
 
+_REMOVED_FROM_SIM = re.compile("--(no-)?(hosts|gateways|app|disks)")
+
 
 class _Commands(TyperGroup):
     """Arranges the commands by `_SECTIONS`, whichever module has registered them."""
@@ -65,7 +68,11 @@ class _Commands(TyperGroup):
             return super().invoke(ctx)
         except Exception as error:
             # Typer's error for an unknown flag has this attribute, and a private class.
-            refuse_removed([getattr(error, "option_name", "")])
+            option = getattr(error, "option_name", "")
+            if ctx.invoked_subcommand == "sim" and _REMOVED_FROM_SIM.fullmatch(option):
+                step = "see CHANGELOG.md#narrow-a-simulated-run-in-its-schedule"
+                raise UsageError(f"{option} is gone", remedy=step) from None
+            refuse_removed([option])
             raise
 
 

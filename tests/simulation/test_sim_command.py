@@ -87,6 +87,7 @@ def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
         (["--json", "no-such-folder/sim.json"], "cannot write no-such-folder/sim.json"),
         (["--json", "."], "cannot write .: Is a directory"),
         (["--seeds-from", "no-such-file"], "cannot read no-such-file"),
+        (["--no-app"], "CHANGELOG.md#narrow-a-simulated-run-in-its-schedule"),
     ],
 )
 def test_invalid_options_are_refused_in_one_line(arguments: list[str], words: str) -> None:
