@@ -64,6 +64,7 @@ class Troubles:
         #: The faults of single links within a zone. They are no cuts of the record.
         self.links: list[Cut] = []
         self._counted: list[Cut] = []
+        self._seen_links = 0
         #: Until when some machine fails again and again.
         self._stutters_until = -1
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
@@ -136,12 +137,16 @@ class Troubles:
         world.after(_ROUND_MS, self._round)
 
     def _count_broken_links(self) -> None:
-        """Count a link without a way round it as one outage of its ends.
+        """Count the break of a link as an outage of its ends, which lasts while it has no detour.
 
         If the way round keeps failing and coming back, they have one outage after the other.
         """
-        now = self._world.elapsed_ms
-        for link in (link for link in self._cuts() if link in self.links):
+        now, cuts = self._world.elapsed_ms, self._cuts()
+        for link in (one for one in self.links[self._seen_links :] if one not in cuts):
+            for machine in (*link.side, *link.other):
+                self.note_outage(machine, FRESH_MS)
+        self._seen_links = len(self.links)
+        for link in (link for link in cuts if link in self.links):
             for machine in (*link.side, *link.other):
                 if link not in self._counted:
                     self.note_outage(machine, link.end - now)
