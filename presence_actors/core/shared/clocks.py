@@ -70,7 +70,7 @@ class PeerClocks:
         self._offsets: dict[str, int] = {}
         #: The machines whose offset comes from a message of unknown age.
         self._guessed: set[str] = set()
-        self._has_votes = False
+        self._can_be_outvoted = self._has_votes = False
         #: The least and greatest offset that our own wall clock may have.
         self._bounds: tuple[int, int] | None = None
 
@@ -95,6 +95,7 @@ class PeerClocks:
             for node in (one for one in placed if placed[one] == self._machines.get(name_of(one))):
                 self._voters.setdefault(name_of(node), set()).add(node)
         kept = {*self._machines.values()}
+        self._can_be_outvoted = len(kept) + 1 >= _VOTERS_MIN
         # Among few machines, a lost one still breaks the tie. A mere number does not.
         if sum(not at.isdigit() for at in kept) + 1 < _VOTERS_MIN:
             kept |= {at for at in self._offsets if not at.isdigit()}
@@ -105,7 +106,7 @@ class PeerClocks:
     @property
     def awaits_votes(self) -> bool:
         """Whether the zone could outvote our clock, but has yet to be heard."""
-        return self._bounds is None and len({*self._machines.values()}) + 1 >= _VOTERS_MIN
+        return self._bounds is None and self._can_be_outvoted
 
     def correct(self, now: Now) -> Now:
         """Take the time of an event, and return it with the wall time of the zone."""
