@@ -11,13 +11,14 @@ has been steady a minute.
 
 A shard that has lost all its replicas has its data again once it may open from the files. That
 takes more than half of the machines, and each one on which a replica has lately gone on alone. A
-machine whose node has been replaced may have done so, until its loss is certain.
+machine whose node has been replaced may have done so, unless its loss was certain by then.
 """
 
 from collections.abc import Sequence
 from itertools import product
 from typing import Final
 
+from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, user_topic, zone_of
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Fate, Machines
@@ -57,6 +58,8 @@ class Troubles:
         self._filed: set[tuple[NodeName, ShardId]] = set()
         #: {(zone, shard): {machine: when a replica there last had the data, and reached no other}}.
         self._alone: dict[tuple[str, ShardId], dict[NodeName, int]] = {}
+        #: {(zone, shard): the replaced machines whose loss was not certain when it last served}.
+        self._uncertain: dict[tuple[str, ShardId], set[NodeName]] = {}
         #: Until when clients may return after a zone's restart, or a machine is on probation.
         self.aftermath_until = 0
         #: {machine: its outages in a row, and when the last one ends}.
@@ -252,7 +255,12 @@ class Troubles:
         machines = {*machines_of(self._plan, zone)} - removed - {*world.absent}
         workers = [one for one in world.workers_of(zone) if one.alive]
         running = {*map(world.place_of, workers)}
-        young = {one.name for one in workers if now - world.started_ms[one.node] < CERTAIN_MS}
+        certain_ms = CERTAIN_MS + max(0, self._plan.knobs.lease_ms - Knobs().lease_ms)
+        young = {one.name for one in workers if now - world.started_ms[one.node] < certain_ms}
+        if serves:
+            self._uncertain[zone, shard] = (young & machines) - running
+        else:  # The files cannot learn any more that such a loss has become certain.
+            alone |= dict.fromkeys(sorted(self._uncertain.pop((zone, shard), ())), now)
         needed = alone.keys() | (young & machines)
         return running >= needed and 2 * len(running & machines) > len(machines)
 
