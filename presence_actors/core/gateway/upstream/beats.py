@@ -14,7 +14,7 @@ from presence_actors.core.gateway.upstream.cluster_clock import ClusterClock
 from presence_actors.core.gateway.upstream.restart import Restart
 from presence_actors.core.gateway.upstream.shard import Upstream
 from presence_actors.core.gateway.upstream.workers import Workers, WorkerState
-from presence_actors.core.ids import NodeName, ShardId
+from presence_actors.core.ids import NodeName, ShardId, started_wall
 from presence_actors.core.instants import JITTER_MS, Instant
 from presence_actors.core.messages import Beat, BeatAck, PeerMessage
 from presence_actors.core.shared.clocks import PeerClocks
@@ -80,8 +80,9 @@ class Beats:
         self.clock.note(ack)
         if self.clocks.note(ack.worker, ack.timing) >= self._context.knobs.stall_ms:
             self.lease.note_lost_time()
-        # A beat of our predecessor may have the time of another machine.
-        if self._context.started <= ack.beat_sent <= self._context.now.instant:
+        # Links go by name, so the answer may be to a beat of our predecessor or our successor.
+        is_ours = ack.timing is None or ack.timing.life in (0, started_wall(self._context.node))
+        if is_ours and self._context.started <= ack.beat_sent <= self._context.now.instant:
             if ack.beat_sent > state.answered:
                 state.answered = ack.beat_sent
                 state.round_trip_ms = self._context.now.instant - ack.beat_sent
