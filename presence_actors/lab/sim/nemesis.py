@@ -1,6 +1,6 @@
 """Plays the lines of a schedule on the machines, and records for the judge when faults last."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
 from random import Random
@@ -40,6 +40,7 @@ _HARMLESS_MS: Final = 12_000
 #: A machine counts as lost if its links lag by this much.
 _LATE_MS: Final = 2_500
 _REBOOT_MS: Final = 30_000
+_FOLLOW_MS: Final = 1_000
 #: `Loss.certain_ms` and `settled_ms` for a link, for a sick machine, and with the quick times.
 _LINK_MS: Final = (6_000, 6_000)
 _SICK_MS: Final = (120_000, 200_000)
@@ -249,7 +250,6 @@ class Nemesis:
                 self.troubles.strike(machine, span_ms, repeats=True)
             case "corrupt" | "duplicate" | "reorder" | "cut-gateway":
                 self._impair_frames(line, machine)
-                self.troubles.strike(machine, span_ms, repeats=True)
             case verb:
                 gateway, worker = node_seats(machine)
                 whole = [worker] if self._plan.nodes else [gateway, worker]
@@ -315,6 +315,16 @@ class Nemesis:
         pairs = [(seat, peer) for seat in seats for peer in world.processes if peer not in seats]
         world.network.impair(impairment, [*pairs, *((peer, seat) for seat, peer in pairs)])
         world.after(self._span_ms(line), partial(world.network.repair, impairment))
+        self._strike_hosts(seats, set(), line.end_ms)
+
+    def _strike_hosts(self, seats: Sequence[NodeName], struck: set[str], end_ms: int) -> None:
+        """Record a fault of seats on each machine that runs one, which need not be its home."""
+        world = self._world
+        if (span_ms := end_ms - world.elapsed_ms) > 0:
+            hosts = {world.place_of(one) for one in world.running if one.name in seats}
+            for host in sorted(hosts - struck):
+                self.troubles.strike(host, span_ms, repeats=True)
+            world.after(_FOLLOW_MS, partial(self._strike_hosts, seats, struck | hosts, end_ms))
 
     def _harass(self, line: Line, machine: NodeName) -> None:
         """Do what must cause no doubt at all."""
