@@ -185,11 +185,16 @@ def without_dead(
 
 
 def replaced_origins(vector: VersionVector, before: WallMs) -> list[Origin]:
-    """Return the origins silent since `before` that have a newer incarnation in the vector."""
+    """Return the origins silent since `before` whose seat another incarnation in the vector has.
+
+    That is a newer one, or one that is still heard: behind a cut, an old one can outlast its heir.
+    """
+    heard = {name_of(one) for one, stamp in vector.items() if stamp_wall(stamp) > before}
     return [
         origin
         for origin, stamp in vector.items()
-        if stamp_wall(stamp) <= before and any(is_newer(o, origin) for o in vector.origins())
+        if stamp_wall(stamp) <= before
+        and (name_of(origin) in heard or any(is_newer(o, origin) for o in vector.origins()))
     ]
 
 
