@@ -211,8 +211,9 @@ class ResumedSubscribers:
         self._latest: dict[str, Row] = {}
         #: Subscribers that this gateway has just caught up with.
         self._settled: list[ConnectionId] = []
-        #: Those that are ahead, and are to be told in a silence which entries this gateway has.
-        self.unconfirmed: dict[ConnectionId, None] = {}
+        #: Those that are ahead, and are to be told which entries this gateway has: in a silence,
+        #: or at once if the value is true.
+        self.unconfirmed: dict[ConnectionId, bool] = {}
 
     def drop(self, connection: ConnectionId) -> None:
         """Remove a subscriber."""
@@ -254,7 +255,7 @@ class ResumedSubscribers:
         before = self._ahead.get(connection)
         covered = theirs.merge(covered if before is None else before[2].merge(covered))
         self._ahead[connection] = (until, theirs, covered)
-        self.unconfirmed[connection] = None
+        self.unconfirmed[connection] = False
 
     def by_cursor(
         self, connections: Iterable[ConnectionId]
@@ -357,6 +358,13 @@ class ResumedSubscribers:
                 self.unconfirmed.pop(connection, None)
                 self._settled.append(connection)
         self._ended = self._ended if self._ahead else {}
+
+    def take_unconfirmed(self, *, is_silent: bool) -> list[ConnectionId]:
+        """Return the subscribers that are to be told now which entries this gateway has."""
+        owed = [one for one, is_urgent in self.unconfirmed.items() if is_silent or is_urgent]
+        for connection in owed:
+            del self.unconfirmed[connection]
+        return owed
 
     def take_settled(self) -> list[ConnectionId]:
         """Return the subscribers that this gateway has caught up with. They need a checksum.
