@@ -192,6 +192,8 @@ class Scenario(Run[Machines]):
         return self._nemesis.may_unhide(hiding, device)
 
     def _refresh(self) -> None:
+        if self._nemesis.is_faulty:
+            self._nemesis.troubles.survey()
         for person in self._people:
             person.note_connection()
         for watcher in self._watchers:

@@ -325,7 +325,7 @@ class Machines(World):
         self._listener_ids = count(_LISTENER_MIN)
         #: Called before anything leaves a worker.
         self.before_output: Callable[[Process], None] | None = None
-        #: Called after processes have ended, stalled or woken.
+        #: Called after processes have started, ended, stalled or woken.
         self.on_change: Callable[[], None] = lambda: None
         #: Called as Ray ends the processes of a machine that joins again.
         self.on_rejoin: Callable[[NodeName], None] = lambda _: None
@@ -618,6 +618,7 @@ class Machines(World):
             self.place_of(seat)
             self.running.append(seat)
             self.started_ms[seat.node] = self.elapsed_ms
+        self.on_change()
 
     def _end(self, processes: list[Process]) -> None:
         super()._end(processes)

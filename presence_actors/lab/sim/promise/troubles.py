@@ -109,7 +109,7 @@ class Troubles:
         """Record that a fault has just struck."""
         for machine in self._all:
             self._add(machine, ALL)
-        self._survey()
+        self.survey()
 
     def _add(self, machine: str, need: str) -> None:
         spans, now = self._record.troubles.setdefault((machine, need), []), self._world.elapsed_ms
@@ -125,7 +125,7 @@ class Troubles:
             at: self._uninformed.get(at, world.elapsed_ms - _ROUND_MS) for at in apart
         }
         if is_faulty:
-            self._survey()
+            self.survey()
             self.note_restarts()
             self._count_broken_links()
         for machine, (count, end) in self._outages.items():
@@ -312,7 +312,8 @@ class Troubles:
         is_replaced = bool(here) and all(world.processes[one.name] is not one for one in here)
         return not is_replaced or next(o for o in world.running if o.name == worker.name) is worker
 
-    def _survey(self) -> None:
+    def survey(self) -> None:
+        """Record the troubles of this moment: in each round, and as a process starts or ends."""
         world, plan, sick = self._world, self._plan, self._sick()
         for machine, need in product(sorted(sick), (ALL, READY)):
             self._add(machine, need)
