@@ -1360,7 +1360,7 @@ MUTANTS: Final = (
     Mutant(
         "blame a gateway for a gap that all had",
         _ATTENDANCE,
-        "return 2 * shared > len(others)",
+        "return 2 * shared >= max(1, len(others))",
         "return False",
         _SICK,
         "cut_off_prolongs",
@@ -1680,7 +1680,7 @@ MUTANTS: Final = (
     Mutant(
         "take a probe for timely if the detour is as late",
         "presence_actors/core/detours.py",
-        "late_ms += peer.newest - probe.sent",
+        "late_ms += max(0, peer.newest - probe.sent)",
         "late_ms = peer.newest - probe.sent",
         "tests/unit/core/test_detours.py",
         "late_on_every_way",
