@@ -1760,7 +1760,7 @@ MUTANTS: Final = (
     Mutant(
         "take a sick machine out though most are not well",
         _ATTENDANCE,
-        "return health if 2 * well > self._seat_count else None",
+        "return health if is_most else None",
         "return health",
         _GRAY,
         "unless_most_are_well",

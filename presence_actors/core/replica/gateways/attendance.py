@@ -231,8 +231,11 @@ class Attendance:
             return None  # The outages were those of another machine.
         oldest = now - knobs.unreachable_after_ms
         heard = (other for other in self._seats.values() if other.heard_at > oldest)
-        well = sum(other.health(now, knobs) is _Health.WELL for other in heard)
-        return health if 2 * well > self._seat_count else None
+        well = [other.machine for other in heard if other.health(now, knobs) is _Health.WELL]
+        # Of two machines, each would otherwise blame the other for their link.
+        machines = {other.machine for other in self._seats.values()}
+        is_most = 2 * len(well) > self._seat_count and 2 * len({*well}) > len(machines)
+        return health if is_most else None
 
     def _standing(self, gateway: NodeId, now: Instant) -> _Standing:
         if gateway not in self._terms:
