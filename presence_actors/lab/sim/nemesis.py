@@ -220,7 +220,10 @@ class Nemesis:
             self.troubles.links.append(cut)
         else:
             self._record.cuts.append(cut)
-            for machine in min(side, other, key=len):
+            fewer, more = sorted((side, other), key=len)
+            # The larger side is a minority too if enough of its machines are off.
+            is_few = 2 * len({*more} - {*self._world.off}) < len(side) + len(other)
+            for machine in fewer + more * is_few:
                 self.troubles.note_outage(machine, span_ms)
         self.troubles.note_failover()
         if self._world.impair(line).is_cut:
