@@ -510,6 +510,17 @@ class Machines(World):
         if machine == self.sites_of(zone)[0]:
             self.supervisors[zone].start_over()
 
+    def call_back(self, machine: NodeName) -> bool:
+        """Start a machine that was to stay off, unless it has been removed. Return whether."""
+        if machine in self._to_remove:
+            self._to_remove.remove(machine)
+        elif self.fates.get(machine) is not Fate.GONE:
+            return False
+        self._log(f"! {machine} starts again, since a shard needs its files")
+        del self.fates[machine]
+        self.power_on(machine)
+        return True
+
     def join(self, machine: NodeName) -> None:
         """Start a machine that is not in the pool."""
         self.absent.remove(machine)

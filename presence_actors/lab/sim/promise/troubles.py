@@ -10,8 +10,8 @@ which gateways change their replicas. After three outages in a row, a machine's 
 has been steady a minute.
 
 A shard that has lost all its replicas has its data again once it may open from the files. That
-takes more than half of the machines, and each one on which a replica has lately gone on alone. A
-machine whose node has been replaced may have done so, unless its loss was certain by then.
+takes more than half of the machines that had nodes, and each one on which a replica has lately gone
+on alone. One whose node has been replaced may have done so, unless its loss was certain by then.
 """
 
 from collections.abc import Sequence
@@ -20,6 +20,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, user_topic, zone_of
+from presence_actors.core.shared.doubt_lease import MACHINES_MIN
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.lab.sim.cluster.machines import RETRY_MS_MAX, Fate, Machines
 from presence_actors.lab.sim.cluster.process import Process
@@ -58,8 +59,8 @@ class Troubles:
         self._filed: set[tuple[NodeName, ShardId]] = set()
         #: {(zone, shard): {machine: when a replica there last had the data, and reached no other}}.
         self._alone: dict[tuple[str, ShardId], dict[NodeName, int]] = {}
-        #: {(zone, shard): the replaced machines whose loss was not certain when it last served}.
-        self._uncertain: dict[tuple[str, ShardId], set[NodeName]] = {}
+        #: {(zone, shard): the machines that a start would need, as of when it last served}.
+        self._needed: dict[tuple[str, ShardId], set[NodeName]] = {}
         #: Until when clients may return after a zone's restart, or a machine is on probation.
         self.aftermath_until = 0
         #: {machine: its outages in a row, and when the last one ends}.
@@ -258,9 +259,13 @@ class Troubles:
         certain_ms = CERTAIN_MS + max(0, self._plan.knobs.lease_ms - Knobs().lease_ms)
         young = {one.name for one in workers if now - world.started_ms[one.node] < certain_ms}
         if serves:
-            self._uncertain[zone, shard] = (young & machines) - running
-        else:  # The files cannot learn any more that such a loss has become certain.
-            alone |= dict.fromkeys(sorted(self._uncertain.pop((zone, shard), ())), now)
+            hosts = {*map(world.place_of, world.workers_of(zone))}
+            both = hosts if len(hosts) < MACHINES_MIN else set()
+            self._needed[zone, shard] = both | (young & machines) - running
+        else:  # The files cannot learn any more that a loss has become certain.
+            alone |= dict.fromkeys(sorted(self._needed.pop((zone, shard), ())), now)
+            if any(map(world.call_back, alone)):  # Nobody opens closed shards here.
+                self._record.lost_disks = [o for o in self._record.lost_disks if o[1] != zone]
         needed = alone.keys() | (young & machines)
         return running >= needed and 2 * len(running & machines) > len(machines)
 
