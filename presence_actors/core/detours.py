@@ -144,7 +144,7 @@ class Detours:
         has_detours = frame.messages and isinstance(frame.messages[0], Detour)
         if has_detours and (probe := self._probe_in(frame)):
             # A probe is as late as the frames that came round, plus its lag behind them.
-            late_ms += max(0, peer.newest - probe.sent)
+            late_ms += peer.newest - probe.sent
         elif now - peer.detoured_at < span_ms <= now - peer.heard_at:
             return  # `late_ms` may be that of a frame which has overtaken this one.
         if late_ms < self._late_ms:

@@ -1680,7 +1680,7 @@ MUTANTS: Final = (
     Mutant(
         "take a probe for timely if the detour is as late",
         "presence_actors/core/detours.py",
-        "late_ms += max(0, peer.newest - probe.sent)",
+        "late_ms += peer.newest - probe.sent",
         "late_ms = peer.newest - probe.sent",
         "tests/unit/core/test_detours.py",
         "late_on_every_way",
