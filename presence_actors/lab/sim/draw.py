@@ -224,12 +224,10 @@ class _Draw:
         self._series(self._random.randint(2, 4))
 
     def _barrage(self) -> None:
-        """Short faults keep coming. A run costs by its length, and most bugs need a beginning."""
+        """Short faults keep coming, since most bugs show as one begins or ends."""
         self._shape(*self._pick(_SMALL_SHAPES))
-        self.plan, self._lengths_s = (
-            replace(self.plan, knobs=self._pick(_TIMES)),
-            _BARRAGE_LENGTHS_S,
-        )
+        self.plan = replace(self.plan, knobs=self._pick(_TIMES))
+        self._lengths_s = _BARRAGE_LENGTHS_S
         self._series(_BARRAGE_FAULTS)
 
     def _lone(self) -> None:
