@@ -250,7 +250,11 @@ class Troubles:
                 alone[here] = now
         # A replaced node serves nobody, so nothing is done without the others on its word.
         serves = any(world.processes[w.name] is w and self._has_data(w, shard) for w in replicas)
-        for there in [at for at, last in alone.items() if serves and now - last > _OUTLIVED_MS]:
+        # Nor is it on that of a minority.
+        hosts = {*map(world.place_of, world.workers_of(zone))}
+        reached = (sum(self._reaches(here, at) for at in hosts) for here in holders)
+        outlives = serves and 2 * max(reached) >= len(hosts)
+        for there in [at for at, last in alone.items() if outlives and now - last > _OUTLIVED_MS]:
             del alone[there]
         removed = {at for at, fate in world.fates.items() if fate is Fate.REMOVED}
         machines = {*machines_of(self._plan, zone)} - removed - {*world.absent}
@@ -259,7 +263,6 @@ class Troubles:
         certain_ms = CERTAIN_MS + max(0, self._plan.knobs.lease_ms - Knobs().lease_ms)
         young = {one.name for one in workers if now - world.started_ms[one.node] < certain_ms}
         if serves:
-            hosts = {*map(world.place_of, world.workers_of(zone))}
             both = hosts if len(hosts) < MACHINES_MIN else set()
             self._needed[zone, shard] = both | (young & machines) - running
         else:  # The files cannot learn any more that a loss has become certain.
