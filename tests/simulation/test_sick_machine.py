@@ -265,6 +265,17 @@ def test_a_worker_that_is_cut_off_prolongs_no_other_node_s_time_out_of_the_balan
 
 
 @pytest.mark.slow
+def test_a_cut_into_halves_makes_no_gateway_unsteady() -> None:
+    world = machines()
+    for _ in range(2):
+        world.crash("a/w2", 4_000)
+        world.run(8_000)
+    world.impair("cut a c | b d for 5s")
+    world.run(10_000)
+    assert unready(world) == [None] * 4
+
+
+@pytest.mark.slow
 def test_stalls_that_all_nodes_share_empty_no_balancer() -> None:
     world = cluster()
     for _ in range(4):

@@ -221,8 +221,8 @@ class Nemesis:
         else:
             self._record.cuts.append(cut)
             fewer, more = sorted((side, other), key=len)
-            # The larger side is a minority too if enough of its machines are off.
-            is_few = 2 * len({*more} - {*self._world.off}) < len(side) + len(other)
+            # Neither side has a majority in a tie, or if enough machines are off.
+            is_few = 2 * len({*more} - {*self._world.off}) <= len(side) + len(other)
             for machine in fewer + more * is_few:
                 self.troubles.note_outage(machine, span_ms)
         self.troubles.note_failover()
