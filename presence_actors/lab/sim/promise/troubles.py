@@ -261,7 +261,8 @@ class Troubles:
         workers = [one for one in world.workers_of(zone) if one.alive]
         running = {*map(world.place_of, workers)}
         certain_ms = CERTAIN_MS + max(0, self._plan.knobs.lease_ms - Knobs().lease_ms)
-        young = {one.name for one in workers if now - world.started_ms[one.node] < certain_ms}
+        seated = world.workers_of(zone)
+        young = {one.name for one in seated if now - world.started_ms[one.node] < certain_ms}
         if serves:
             both = hosts if len(hosts) < MACHINES_MIN else set()
             self._needed[zone, shard] = both | (young & machines) - running
@@ -269,7 +270,7 @@ class Troubles:
             alone |= dict.fromkeys(sorted(self._needed.pop((zone, shard), ())), now)
             if any(map(world.call_back, alone)):  # Nobody opens closed shards here.
                 self._record.lost_disks = [o for o in self._record.lost_disks if o[1] != zone]
-        needed = alone.keys() | (young & machines)
+        needed = alone.keys() | (young & machines & {one.name for one in workers})
         return running >= needed and 2 * len(running & machines) > len(machines)
 
     def _voters(self, machines: Sequence[NodeName]) -> list[set[NodeName]]:
