@@ -1290,8 +1290,8 @@ MUTANTS: Final = (
         _RETURNS,
         "if self.is_settled or has_forgotten or began >= min(self._started, self._began):",
         "if True:",
-        _TABLE,
-        "new_cluster",
+        "tests/unit/core/shared/test_returns.py",
+        "verdict_of_an_older_peer",
     ),
     Mutant(
         "believe a peer that is no older",
@@ -1922,8 +1922,8 @@ MUTANTS: Final = (
         "presence_actors/core/shared/clocks.py",
         "echo is None and reading.late_ms <= self._slack_ms",
         "echo is None",
-        _PROMISE,
-        "a-successor-starts-behind-late-links",
+        "tests/unit/core/shared/test_clocks.py",
+        "echo_is_overdue",
     ),
     Mutant(
         "await nobody who was given up in a long silence",

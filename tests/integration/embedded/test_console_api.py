@@ -125,7 +125,8 @@ async def test_revoking_all_tokens_ends_the_links_to_that_namespace():
             assert sse.status == 200
             await app.kit.revoke_all()
             await asyncio.wait_for(sse.read(), 5)
-        assert {path: status(path, link) for path in paths} == dict.fromkeys(paths, 401)
+        for path in paths:  # The stream comes last, since it would never end if it opened.
+            assert status(path, link) == 401, path
         assert status("/v1/zone", other) == 200
         await asyncio.sleep(1)  # What is signed from the next second on is valid.
         assert status("/v1/explain?user=ann", app.operator_token()) == 200

@@ -46,6 +46,15 @@ def test_a_message_is_as_late_as_its_round_trip_whatever_the_wall_clocks_say():
     assert clocks.late_ms(SECOND) == 4_000
 
 
+def test_a_guess_of_the_time_ends_once_its_echo_is_overdue():
+    clocks = zone_of(3)
+    for now_ms, is_outvoted in (100, True), (101 + SLACK_MS, False):
+        clocks.correct(at(now_ms))
+        for peer in SECOND, THIRD:
+            clocks.note(peer, Timing(now_ms, WALL + now_ms - HOUR_MS))
+        assert bool(clocks.correction_ms) is is_outvoted
+
+
 def test_a_message_without_a_timing_is_never_late():
     clocks = zone_of(2)
     clocks.correct(at(4_100))
