@@ -72,7 +72,7 @@ class Beats:
         if ack.wall is not None:  # Otherwise it answers a segment.
             self._note_round_trip(state, ack)
         self._context.returns.note_refusals(ack.awaits_ms, self._context.now)
-        self._restart.note_worker(ack.runs_ms)
+        self._restart.note_worker(ack.worker, ack.runs_ms)
         for shard, relayed in ack.relayed.items():
             self._upstreams[shard].relay(ack.worker, *relayed)
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import ShardHealth
+from presence_actors.core.ids import NodeId, started_wall
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Memory
 from presence_actors.core.shared.returns import LONG_AGO
@@ -32,6 +33,8 @@ class Restart:
         #: The starts of the oldest client and of the oldest replica.
         self._oldest_client = 0 if context.returns.had_clients else math.inf
         self._zone_began = math.inf
+        #: The earliest start in a worker's id. Cursors name it, and a slow clock may have set it.
+        self._oldest_worker = math.inf
         #: Since when the oldest process that we know of has run, by its age.
         self._running_since: int = context.started
         #: When no shard was last known to be whole, and whether some then awaited clients.
@@ -42,8 +45,9 @@ class Restart:
 
     # Signs.
 
-    def note_worker(self, runs_ms: int) -> None:
-        """Record the age of a worker."""
+    def note_worker(self, worker: NodeId, runs_ms: int) -> None:
+        """Record a running worker and its age."""
+        self._oldest_worker = min(self._oldest_worker, started_wall(worker))
         self._running_since = min(self._running_since, self._context.now.instant - runs_ms)
 
     def note_began(self, began: WallMs) -> None:
@@ -61,8 +65,10 @@ class Restart:
         now = self._context.now
         running_since = now.wall - now.instant + self._running_since
         can_tell = self._zone_began < math.inf and not self.is_skipped
-        return can_tell and self._predates(
-            self._oldest_client, min(self._zone_began, running_since)
+        return (
+            can_tell
+            and self._oldest_client < self._oldest_worker
+            and self._predates(self._oldest_client, min(self._zone_began, running_since))
         )
 
     def restarted_ms(self) -> int | None:

@@ -7,6 +7,7 @@ from presence_actors.core.events import ClientTurnedAway, DrainRequested
 from presence_actors.core.gateway.context import Context
 from presence_actors.core.gateway.upstream.health import ShardHealth
 from presence_actors.core.gateway.upstream.restart import Restart
+from presence_actors.core.ids import mint_node_id
 from presence_actors.core.messages import Memory, Reach
 from tests.unit.core.builders import G0, WALL, at
 from tests.unit.core.gateway.gateway_stage import Stage
@@ -50,8 +51,17 @@ def test_a_client_that_is_younger_than_a_worker_shows_no_restart() -> None:
     found = [restart.has_earlier_clients]
     restart.note_began(WALL)
     found.append(restart.has_earlier_clients)
-    restart.note_worker(20_000)
+    restart.note_worker(mint_node_id("a/w0", start_wall_ms=WALL, random_64=1), 20_000)
     assert [*found, restart.has_earlier_clients] == [False, True, False]
+
+
+@pytest.mark.parametrize(("cursor_ms", "is_restart"), [(-5_000, False), (-9_000, True)])
+def test_a_cursor_of_a_running_worker_with_a_slow_clock_shows_no_restart(cursor_ms, is_restart):
+    restart = Restart(Context(G0, Knobs(), at(0)))
+    restart.note_client(WALL + cursor_ms)
+    restart.note_began(WALL)
+    restart.note_worker(mint_node_id("a/w0", start_wall_ms=WALL - 5_000, random_64=1), 0)
+    assert restart.has_earlier_clients is is_restart
 
 
 @pytest.mark.parametrize(
