@@ -131,8 +131,11 @@ export interface Back {
 /** What a webhook reports. */
 export type WebhookEvent = (StatusChange & { type: "presence.status" }) | Gone | Back
 
-/** A genuine webhook about another tenant. Answer it with 2xx, or it comes again. */
-export interface OtherNamespace {
+/**
+ * A genuine webhook about another tenant. Answer it with 2xx, or it comes again. The parameter only
+ * shows in the compiler's error for a handler that takes this for another kind.
+ */
+export interface OtherNamespace<_Hint = "compare type for each kind; see CHANGELOG.md#say-whose-webhooks-you-read"> {
   type: "presence.other_namespace"
   namespace: string
 }

@@ -84,6 +84,20 @@ def test_a_typescript_app_works_with_the_other_service(library, release, sources
     assert lines == ["cut", "heal", "ok"]
 
 
+@pytest.mark.node
+@pytest.mark.usefixtures("js_package")
+def test_the_compiler_names_the_step_for_a_handler_that_knows_two_kinds_of_webhook(tmp_path):
+    (tmp_path / "route.mts").write_text(f"""
+        import type {{ Backend, StatusChange }} from "{JS_FOLDER}/server.d.ts"
+        declare const presence: Backend, request: Request, mirror: (change: StatusChange) => void
+        const event = await presence.readWebhook(request)
+        if (event.type !== "presence.gone") mirror(event)
+    """)
+    command = ["node", JS_FOLDER / "node_modules/typescript/bin/tsc", "--noEmit", "route.mts"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "see CHANGELOG.md#say-whose-webhooks-you-read" in done.stdout
+
+
 def test_a_data_folder_goes_from_the_old_service_to_the_new_one_and_back(sources, tmp_path):
     blocked = []
     for number, release in enumerate(("old", "new", "old", "new")):
