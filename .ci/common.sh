@@ -6,7 +6,7 @@ unset PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONDONTWRITEBYTECODE VIRTUAL_ENV HY
 unset MAKEFLAGS MFLAGS MAKELEVEL ARGS
 for name in $(compgen -e | grep -E '^(RAY|PRESENCE)_' || true); do unset "$name"; done
 # With CI=true, a test fails instead of skipping if its program is missing.
-export CI=true RAY_USAGE_STATS_ENABLED=0 PYTEST_ADDOPTS=--cpu-times=30
+export CI=true RAY_USAGE_STATS_ENABLED=0 PYTEST_ADDOPTS="--cpu-times=30 --failures-at-once"
 
 scratch=$(mktemp -d) spare=
 trap '[[ -z $spare ]] || kill -- "-$spare" 2>/dev/null || true; rm -rf "$scratch"' EXIT

@@ -21,6 +21,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 from tests.cpu_times import CpuTimes
+from tests.failures_at_once import FailuresAtOnce
 from tests.long_runs import repeats
 
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that. Some tests
@@ -82,11 +83,14 @@ settings.load_profile(_profile_name())
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--cpu-times", type=int, metavar="N", help="show the N dearest files; 0: all")
+    parser.addoption("--failures-at-once", action="store_true", help="and again at the end")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if (files := config.getoption("cpu_times", None)) is not None:
         config.pluginmanager.register(CpuTimes(files))
+    if config.getoption("failures_at_once", False):
+        config.pluginmanager.register(FailuresAtOnce(config))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -107,7 +107,9 @@ def main() -> int:
             copies.put(_copy_project(Path(folder, str(job))))
         futures = {pool.submit(run, mutant): mutant.name for mutant in mutants}
         for future in track(as_completed(futures), "mutants", total=len(futures)):
-            found[futures[future]] = future.result()
+            found[futures[future]] = caught, how = future.result()
+            if not caught:
+                print(f"FAILING {futures[future]}: {how}", flush=True)
     table = Table("mutant", "caught by")
     for mutant in mutants:
         caught, how = found[mutant.name]

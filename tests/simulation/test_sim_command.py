@@ -12,11 +12,13 @@ from typer.testing import CliRunner
 
 from presence_actors.cli.commands import app
 from presence_actors.lab.commits import commit_of
+from presence_actors.lab.sim import command
 from presence_actors.lab.sim.cluster.world import World
 from presence_actors.lab.sim.command import Summary, replay_command
 from presence_actors.lab.sim.draw import Options
 from presence_actors.lab.sim.plan import PLAN_VERSION
 from presence_actors.lab.sim.scenario import Scenario
+from presence_actors.lab.sim.verdict import Outcome, Verdict, Violation
 from tests.command_line import run_here
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -134,6 +136,19 @@ def test_runs_without_an_effective_fault_fail(monkeypatch: pytest.MonkeyPatch) -
     assert done.returncode == 1
     assert done.stdout.startswith("1 seeds, 0 failures, 1 unknown")
     assert "nothing was proved" in done.stderr
+
+
+def test_a_failing_seed_is_named_before_the_next_one_runs(monkeypatch, capsys) -> None:
+    printed, violation = [], Violation(invariant="stale", at_ms=1, what=[])
+
+    def fail(work) -> Verdict:
+        printed.append(capsys.readouterr().err)
+        empty = {"virtual_ms": 1, "faults": {}, "trace_hash": "", "looked": {}}
+        return Verdict(seed=work[0], outcome=Outcome.INVALID, violation=violation, **empty)
+
+    monkeypatch.setattr(command, "_run_one", fail)
+    command._run_all([7, 8], Options(), 1, None)
+    assert "seed 7 fails: stale" in printed[1]
 
 
 def test_progress_fits_into_a_narrow_terminal() -> None:

@@ -433,6 +433,8 @@ def _run_all(seeds: list[int], options: Options, jobs: int, journal: Journal | N
             if journal is not None:
                 journal.add(verdict)
             summary.take(verdict)
+            if verdict.violation is not None and len(seeds) > 1:
+                _err.print(f"seed {verdict.seed} fails: {verdict.violation.invariant}")
             speed = bar.tasks[0].finished_speed or bar.tasks[0].speed or 0.0
             bar.update(task, advance=1, description=f"{speed:.1f} seeds/s, {summary.brief}")
     summary.failed.sort(key=lambda verdict: verdict.seed)

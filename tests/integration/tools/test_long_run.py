@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,16 @@ venv:
 node-packages:
 coverage mutants property test-lowest:
 \techo $@ >>build/ran; echo SKIPPED by $@; $($@)
+"""
+WAITS_FOR_A_READER = """
+import os, time
+
+def test_first():
+    raise RuntimeError("the cause")
+
+def test_second():
+    while not os.path.exists("read"):
+        time.sleep(0.01)
 """
 
 
@@ -98,6 +109,20 @@ def test_without_git_every_stage_runs(checkout: Checkout) -> None:
     shutil.rmtree(checkout.folder / ".git")
     assert checkout.run("coverage") == checkout.run("coverage") == {"coverage"}
     assert checkout.done.returncode == 0
+
+
+@pytest.mark.parametrize("jobs", ["0", "1"])
+def test_a_failure_is_printed_before_the_next_test_has_ended(tmp_path: Path, jobs: str) -> None:
+    (tmp_path / "test_it.py").write_text(WAITS_FOR_A_READER)
+    options = re.search(r'PYTEST_ADDOPTS="(.*)"', text_of(ROOT / ".ci/common.sh"))[1].split()
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-n", jobs, *options]
+    variables = {"PYTHONPATH": str(ROOT), "PYTEST_TIMEOUT": "30"}
+    with subprocess.Popen(
+        command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE, text=True
+    ) as run:
+        next(line for line in run.stdout if "the cause" in line)
+        (tmp_path / "read").touch()
+        assert "1 failed, 1 passed" in run.stdout.read()
 
 
 def test_no_test_names_a_page_that_most_stages_are_said_not_to_see() -> None:
