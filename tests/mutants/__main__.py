@@ -93,6 +93,7 @@ def main() -> int:
     """Run the mutants, two at a time. Each job has one copy of the project."""
     mutants = [one for one in MUTANTS if any(word in one.name for word in sys.argv[1:] or [""])]
     found: dict[str, tuple[bool, str]] = {}
+    console = Console()
     copies: SimpleQueue[Path] = SimpleQueue()
 
     def run(mutant: Mutant) -> tuple[bool, str]:
@@ -109,12 +110,11 @@ def main() -> int:
         for future in track(as_completed(futures), "mutants", total=len(futures)):
             found[futures[future]] = caught, how = future.result()
             if not caught:
-                print(f"FAILING {futures[future]}: {how}", flush=True)
+                console.print(f"FAILING {futures[future]}: {how}", markup=False)
     table = Table("mutant", "caught by")
     for mutant in mutants:
         caught, how = found[mutant.name]
         table.add_row(mutant.name, how if caught else f"[red]NOT CAUGHT[/]: {how}")
-    console = Console()
     console.print(table)
     survivors = sum(not caught for caught, _ in found.values())
     console.print(f"{len(found) - survivors} of {len(found)} caught")
