@@ -619,6 +619,13 @@ MUTANTS: Final = (
         "stays_hidden",
     ),
     Mutant(
+        "discard a file whose claim still stands",
+        "presence_actors/core/replica/witnesses.py",
+        " and is_saved and self.roll.claimants() <= running",
+        "",
+        "tests/unit/core/replica/test_witnesses.py",
+    ),
+    Mutant(
         "discard a file that a receiver could not save",
         "presence_actors/core/replica/persistence.py",
         "self.is_all_saved &= ack.is_saved",

@@ -66,6 +66,10 @@ class Roll:
         """The time of the newest custody."""
         return max((one.at for one in self), default=0)
 
+    def claimants(self) -> set[Keeper]:
+        """Return the keepers whose claims have not all ended."""
+        return {one.keeper for one, _, _ in self._standing()}
+
     def merge(self, custodies: Iterable[Custody]) -> None:
         """Add custodies, unless their keepers have later ones."""
         for one in custodies:

@@ -92,6 +92,8 @@ class Witnesses:
         self._gist: object = None
         self._saving_gist: object = None
         self._saving_count = 0
+        #: `Roll.claimants` of the same two.
+        self._claimants = self._saving_claimants = set[Keeper]()
         self._has_new_records = False
         self._answer: set[NodeName] = set()
         self._renew_at = now.instant
@@ -197,8 +199,16 @@ class Witnesses:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all shards have opened, so that no start needs the files that came before."""
-        return len(self._served) == self._shards or not self.roll.has_claims
+        """Whether no start would need the files that came before.
+
+        That is so once all shards have opened, and only running keepers have claims, also by our
+        file. The claim of one that has ended stands for some seconds after its records were merged.
+        """
+        if not self.roll.has_claims:
+            return True
+        running = {*chain(*self._witnesses)}
+        is_saved = self._gist is not None and self._claimants <= running
+        return len(self._served) == self._shards and is_saved and self.roll.claimants() <= running
 
     # The disk.
 
@@ -219,6 +229,7 @@ class Witnesses:
             return None
         self._saving, self._owed, self._has_new_records = self._owed, {}, False
         self._saving_gist, self._saving_count = gist, count
+        self._saving_claimants = stored.claimants()
         return StoredRoll([*stored], self.keepers | {self._keeper: count}, zones=self._zones)
 
     def end_save(self, *, is_saved: bool) -> None:
@@ -230,7 +241,7 @@ class Witnesses:
             self._owed, self._has_new_records = saving | self._owed, True
             return
         self._gist, self.keepers[self._keeper] = self._saving_gist, self._saving_count
-        self._follows = None
+        self._follows, self._claimants = None, self._saving_claimants
         waiting = {name_of(keeper) for keeper in saving}
         self._saved = {k: at for k, at in self._saved.items() if name_of(k) not in waiting} | saving
         self._answer |= waiting - {self._name}
