@@ -220,11 +220,13 @@ class Nemesis:
             self.troubles.links.append(cut)
         else:
             self._record.cuts.append(cut)
-            fewer, more = sorted((side, other), key=len)
-            # Neither side has a majority in a tie, or if enough machines are off.
-            is_few = 2 * len({*more} - {*self._world.off}) <= len(side) + len(other)
-            for machine in fewer + more * is_few:
-                self.troubles.note_outage(machine, span_ms)
+            for zone in sorted({*map(zone_of, side)} & {*map(zone_of, other)}):
+                parts = ([at for at in one if zone_of(at) == zone] for one in (side, other))
+                fewer, more = sorted(parts, key=len)
+                # Neither side has a majority in a tie, or if enough machines are off.
+                is_few = 2 * len({*more} - {*self._world.off}) <= len(fewer) + len(more)
+                for machine in fewer + more * is_few:
+                    self.troubles.note_outage(machine, span_ms)
         self.troubles.note_failover()
         if self._world.impair(line).is_cut:
             self._world.after(span_ms, partial(setattr, cut, "end", cut.end + REDIAL_MS_MAX))

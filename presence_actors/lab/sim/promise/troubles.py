@@ -248,6 +248,10 @@ class Troubles:
                 alone.pop(here, None)
             else:
                 alone[here] = now
+        places = [*map(world.place_of, replicas)]
+        for here in sorted({*places} - {*holders}):  # A closed replica confirms writes too.
+            if not any(there != here and self._reaches(here, there) for there in places):
+                alone[here] = now
         # A replaced node serves nobody, so nothing is done without the others on its word.
         serves = any(world.processes[w.name] is w and self._has_data(w, shard) for w in replicas)
         # Nor is it on that of a minority.
@@ -263,11 +267,11 @@ class Troubles:
         certain_ms = CERTAIN_MS + max(0, self._plan.knobs.lease_ms - Knobs().lease_ms)
         seated = world.workers_of(zone)
         young = {one.name for one in seated if now - world.started_ms[one.node] < certain_ms}
+        both = hosts if len(hosts) < MACHINES_MIN else set()
         if serves:
-            both = hosts if len(hosts) < MACHINES_MIN else set()
             self._needed[zone, shard] = both | (young & machines) - running
         else:  # The files cannot learn any more that a loss has become certain.
-            alone |= dict.fromkeys(sorted(self._needed.pop((zone, shard), ())), now)
+            alone |= dict.fromkeys(sorted(self._needed.pop((zone, shard), both)), now)
             if any(map(world.call_back, alone)):  # Nobody opens closed shards here.
                 self._record.lost_disks = [o for o in self._record.lost_disks if o[1] != zone]
         needed = alone.keys() | (young & machines & {one.name for one in workers})
