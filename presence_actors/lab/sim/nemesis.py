@@ -94,6 +94,8 @@ class Nemesis:
         is_over = not self._running and world.is_whole
         self._whole_ms = self._whole_ms + step_ms if is_over else 0
         if self.is_faulty and self._is_past_lease() and self._has_restarted():
+            if self.troubles.call_back_missed():
+                return
             self._log("! all machines are back, removed or past their lease")
             begin = record.faults[-1][0]
             record.faults[-1] = (begin, world.elapsed_ms)

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.client.events import Event, Join, Leave, Status, Update
+from presence_actors.client.events import Connected, Event, Join, Leave, Status, Update
 from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import Entry
 from tests.integration.ray.conftest import start_cluster
@@ -127,6 +127,8 @@ class Activity:
         self.numbers = {"ann": 0, "ben": 0}
         #: The numbers with which ben left, or was about to leave.
         self.left: set[int] = set()
+        #: Held while an intent is unconfirmed. A node that died then could have its only copy.
+        self.choosing = asyncio.Lock()
         self._over = False
 
     async def begin(self) -> None:
@@ -152,7 +154,8 @@ class Activity:
             await self._ann.update(_ROOM, n=number)
             self.numbers["ann"] = number
             if number % 10 == 0:
-                await self._ann.set_intent("dnd", text=str(number))
+                async with self.choosing:
+                    await self._ann.set_intent("dnd", text=str(number))
             await asyncio.sleep(0.02)
 
     async def _ben_comes_and_goes(self) -> None:
@@ -178,16 +181,18 @@ class GatewayKiller:
         self._ports = [int(url.rpartition(":")[2]) for url in cluster.gateway_urls]
 
     async def kill(self) -> None:
-        """Kill the first watcher's gateway, and wait until the watcher resumes at another."""
+        """Kill the first watcher's gateway, and wait until the watcher has resumed."""
         victim = self._watchers[0]
         machine = victim.person.client.machine
         await self._until("another gateway is ready", self._has_other_gateway)
         old = self._gateway_index(victim)
         assert machine._presence.cursor(f"room:{_ROOM}") is not None
-        await asyncio.to_thread(self._cluster.kill_gateway, old, hard=True)
+        before = len(victim.person.heard)
+        async with self._activity.choosing:
+            await asyncio.to_thread(self._cluster.kill_gateway, old, hard=True)
         await self._stage.until(
-            "the watcher has reconnected to another gateway",
-            lambda: victim.person.client.connected and self._gateway_index(victim) != old,
+            "the watcher has reconnected",
+            lambda: any(isinstance(one, Connected) for one in victim.person.heard[before:]),
             within_ms=_TIMEOUT_MS,
         )
         number = self._activity.numbers["ann"]

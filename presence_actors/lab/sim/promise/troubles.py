@@ -14,8 +14,8 @@ takes more than half of the machines that had nodes, and each one on which a rep
 on alone. One whose node has been replaced may have done so, unless its loss was certain by then.
 """
 
-from collections.abc import Sequence
-from itertools import product
+from collections.abc import Iterable, Sequence
+from itertools import chain, product
 from typing import Final
 
 from presence_actors.config import Knobs
@@ -61,6 +61,8 @@ class Troubles:
         self._alone: dict[tuple[str, ShardId], dict[NodeName, int]] = {}
         #: {(zone, shard): the machines that a start would need, as of when it last served}.
         self._needed: dict[tuple[str, ShardId], set[NodeName]] = {}
+        #: {(zone, shard): the machines without a node, while it is closed since those are half}.
+        self._missed: dict[tuple[str, ShardId], set[NodeName]] = {}
         #: Until when clients may return after a zone's restart, or a machine is on probation.
         self.aftermath_until = 0
         #: {machine: its outages in a row, and when the last one ends}.
@@ -272,10 +274,23 @@ class Troubles:
             self._needed[zone, shard] = both | (young & machines) - running
         else:  # The files cannot learn any more that a loss has become certain.
             alone |= dict.fromkeys(sorted(self._needed.pop((zone, shard), both)), now)
-            if any(map(world.call_back, alone)):  # Nobody opens closed shards here.
-                self._record.lost_disks = [o for o in self._record.lost_disks if o[1] != zone]
+            self._call_back(alone)
         needed = alone.keys() | (young & machines & {one.name for one in workers})
-        return running >= needed and 2 * len(running & machines) > len(machines)
+        has_most = 2 * len(running & machines) > len(machines)
+        self._missed[zone, shard] = set() if serves or has_most else machines - running
+        return running >= needed and has_most
+
+    def call_back_missed(self) -> bool:
+        """Start a lost machine if a shard has too few to open. Return whether there was one."""
+        return self._call_back(sorted(chain(*self._missed.values())))
+
+    def _call_back(self, machines: Iterable[NodeName]) -> bool:
+        """Start the first of these that was to stay off. Nobody opens closed shards here."""
+        if (machine := next(filter(self._world.call_back, machines), None)) is None:
+            return False
+        record = self._record
+        record.lost_disks = [one for one in record.lost_disks if one[1] != zone_of(machine)]
+        return True
 
     def _voters(self, machines: Sequence[NodeName]) -> list[set[NodeName]]:
         """Return a zone's machines: all, those with its workers, and those that had them before.
