@@ -83,6 +83,28 @@ def test_an_invisible_user_vanishes_once_the_news_can_arrive() -> None:
     assert broken(record, NATIVE, {0: PRESENT, 26: MAYBE_PRESENT, 55: ABSENT}) == [("stale", 25)]
 
 
+@pytest.mark.parametrize(
+    ("shown_s", "look", "gone_s", "rules"),
+    [
+        (41, MAYBE_PRESENT, 170, []),
+        (41, MAYBE_PRESENT, 171, ["lasting mark"]),
+        (42, MAYBE_PRESENT, 170, ["revealed"]),
+        (41, PRESENT, 170, ["stale", "revealed"]),
+    ],
+)
+def test_only_an_unreachable_entry_from_an_earlier_gateway_outlasts_the_news_of_hiding(
+    shown_s, look, gone_s, rules
+) -> None:
+    record = record_of(Stay("x", 0), faults=((10 * S, 50 * S),))
+    record.devices[0].rooms["r"], stays = 0, [Stay("y", 0, 40 * S), Stay("z", 41 * S)]
+    record.hidings = [Hiding(record.devices[0], 20 * S)]
+    record.screens = [screen := Screen("the watcher", NATIVE, user="bob", stays=stays)]
+    record.troubles = {(at, ALL): record.faults for at in "xyz"}
+    for at, one in {0: PRESENT, 15: Look.NOTHING, shown_s: look, gone_s: ABSENT}.items():
+        screen.show(at * S, "r", {"ann": one})
+    assert [one.rule for one in Judge(record).breaches() if " in r" in one.text] == rules
+
+
 def test_a_device_that_is_invisible_from_the_start_never_shows_even_with_a_mark() -> None:
     record = record_of(Stay("x", 20 * S), faults=((10 * S, 50 * S),))
     record.hidings = [Hiding(record.devices[0], 19 * S)]
