@@ -76,6 +76,8 @@ class Troubles:
         #: {zone: until when its overload lasts}, and {machine: until when it awaits a restart}.
         self._overloads: dict[str, int] = {}
         self._awaits_until: dict[str, int] = {}
+        #: The zones that have at some time had no replica with data.
+        self._emptied: set[str] = set()
         #: {machine that the head cannot reach: since when}. It knows of no later process.
         self._uninformed: dict[str, int] = {}
         users = [one.user for one in plan.people] + [one.user for one in record.screens]
@@ -163,15 +165,23 @@ class Troubles:
     def note_restarts(self) -> None:
         """Find the machines that reach no worker of their zone from before the clients' wait.
 
-        That wait goes on while the zone keeps clients out, and then for their longest pause.
+        That wait goes on while the zone keeps clients out, and then for their longest pause. The
+        first workers of a cluster count as old, unless all their zone's shards have been lost.
         """
         world, knobs = self._world, self._plan.knobs
-        recently = max(0, world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max))
-        workers = [one for zone in self._plan.zones for one in world.workers_of(zone)]
+        recently = world.elapsed_ms - knobs.returns_ms(knobs.reconnect_ms_max)
+        kept = {
+            zone_of(node) for (node, _), rounds in self._synced.items() if rounds >= _SYNC_ROUNDS
+        }
+        if self._filed:
+            self._emptied |= {*self._plan.zones} - kept
         old = [
             world.place_of(one)
-            for one in workers
-            if one.alive and world.started_ms[one.node] <= recently
+            for zone in self._plan.zones
+            for one in world.workers_of(zone)
+            if one.alive
+            and world.started_ms[one.node]
+            <= (recently if zone in self._emptied else max(0, recently))
         ]
         now, running = world.elapsed_ms, [one for one in self._all if one not in world.off]
         for machine in running:
