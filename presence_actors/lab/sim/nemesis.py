@@ -252,6 +252,7 @@ class Nemesis:
             case "pause":
                 each_time(partial(world.stand_still, machine))
                 self.troubles.strike(machine, span_ms, repeats=line.every_ms > 0)
+                self.troubles.note_overload(zone_of(machine), span_ms)
             case "loss":
                 world.impair(line)
                 self.troubles.strike(machine, span_ms, repeats=True)

@@ -107,8 +107,8 @@ class Troubles:
         return any(machine in alone for alone in self._alone.values())
 
     def note_overload(self, zone: str, span_ms: int) -> None:
-        """Record that gateways of a zone turn clients away."""
-        self._overloads[zone] = self._world.elapsed_ms + span_ms
+        """Record that gateways of a zone keep clients out, by refusals or by stalls."""
+        self._overloads[zone] = max(self._overloads.get(zone, 0), self._world.elapsed_ms + span_ms)
 
     def note_failover(self) -> None:
         """Record that a fault has just struck."""
