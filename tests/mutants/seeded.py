@@ -619,6 +619,14 @@ MUTANTS: Final = (
         "stays_hidden",
     ),
     Mutant(
+        "refuse an old entry that only a gateway still has",
+        "presence_actors/core/replica/writer.py",
+        "is_lacking and row.live",
+        "False and row.live",
+        "tests/simulation/test_horizon.py",
+        "dies_with",
+    ),
+    Mutant(
         "discard a file whose claim still stands",
         "presence_actors/core/replica/witnesses.py",
         " and is_saved and self.roll.claimants() <= running",

@@ -2,9 +2,11 @@
 
 import pytest
 
+from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.peers import repair
-from presence_actors.core.vocabulary import Bye, Intent, Set
+from presence_actors.core.session.interface import StatusHappened
+from presence_actors.core.vocabulary import Bye, Intent, Set, Sub
 from presence_actors.lab.sim.cluster.network import TrafficMeter
 from presence_actors.lab.sim.cluster.world import World
 from tests.long_runs import long_cases, variants
@@ -296,3 +298,28 @@ def test_memory_returns_to_its_baseline_after_many_sessions() -> None:
         assert columns.uncovered_count() == 0
     assert in_room(watcher) == ["alice"]
     assert agree(world)
+
+
+@pytest.mark.slow
+def test_an_old_entry_that_dies_with_its_gateway_and_replicas_is_marked_and_ends() -> None:
+    """Only the watcher's gateway still has it, and it is older than the horizon."""
+    knobs = Knobs(horizon_ms=300_000, unreachable_ms_max=100_000)
+    world = World(ClusterConfig(nodes=4, shards=1, knobs=knobs), seed=1)
+    world.run(3_000)
+    lost = [index for index in range(4) if world.worker(index).replica(0)]
+    ann = world.client("ann", gateways=lost[:1])
+    bob = world.client("bob", gateways=[min({0, 1, 2, 3} - {*lost})])
+    bob.ask(Sub(users=["ann"]))
+    world.run(knobs.horizon_ms + 5_000)
+    world.client("cho", gateways=lost[:1])  # The replica that has stamped her entry writes again.
+    world.run(2_000)
+
+    ann.vanish()
+    for index in lost:
+        world.kill(f"a/w{index}", restart_after_ms=3_000)
+    shown = []
+    for span_ms in (15_000, 75_000):
+        world.run(span_ms)
+        last = [one for _, one in bob.told if isinstance(one, StatusHappened)][-1].status
+        shown.append((last.status, last.as_of is not None))
+    assert shown == [("unreachable", True), ("offline", False)]

@@ -231,12 +231,18 @@ class ShardStore:
         return row.stamp <= self._horizon.over_at(now.wall)
 
     def forget(
-        self, now: Now, *, peers: Collection[NodeId], retired: Collection[ZoneId]
+        self,
+        now: Now,
+        *,
+        peers: Collection[NodeId],
+        retired: Collection[ZoneId],
+        awaits_clients: bool = False,
     ) -> tuple[list[Row], bool]:
         """Drop a batch of expired rows. Return the live ones, and whether more may remain.
 
         An origin beyond the horizon is dead if its worker has another active incarnation or no
-        replica, or if its zone is retired. Its component is dropped with its last row.
+        replica, or if its zone is retired. Its component is dropped with its last row. While
+        the replica `awaits_clients`, it keeps the rows of origins that it knows only from gateways.
         """
         dropped = self.presence.columns.drop_tombstones(
             self._horizon.drop_before(now.wall), limit=DROPPED_ROWS_MAX
@@ -244,7 +250,8 @@ class ShardStore:
         withheld = self.withheld(PRESENCE, now)
         vector, gone = self.trusted(PRESENCE, now), list[Row]()
         for origin, old in withheld.items():
-            if not (self._has_ended(origin, vector) or zone_of(origin) in retired):
+            is_awaited = awaits_clients and origin not in self.presence.vector
+            if is_awaited or not (self._has_ended(origin, vector) or zone_of(origin) in retired):
                 continue
             rows = self.presence.drop_origin(origin, up_to=old, limit=DROPPED_ROWS_MAX - dropped)
             dropped += len(rows)
