@@ -344,11 +344,16 @@ class Troubles:
         return sick
 
     def _knows_of(self, machine: str, worker: Process) -> bool:
-        """Return whether a machine has a worker's address. A replaced node gets no directory."""
-        world = self._world
+        """Return whether a machine has a worker's address. It has one for each seat.
+
+        That is the successor's once the head has told it. A replaced node gets no directory.
+        """
+        world, newest = self._world, self._world.processes[worker.name]
         here = [one for one in world.running if world.place_of(one) == machine]
-        is_replaced = bool(here) and all(world.processes[one.name] is not one for one in here)
-        return not is_replaced or next(o for o in world.running if o.name == worker.name) is worker
+        if here and all(world.processes[one.name] is not one for one in here):
+            return next(one for one in world.running if one.name == worker.name) is worker
+        is_told = world.started_ms[newest.node] <= self._uninformed.get(machine, NEVER)
+        return newest is worker or not is_told
 
     def survey(self) -> None:
         """Record the troubles of this moment: in each round, and as a process starts or ends."""
