@@ -1877,6 +1877,22 @@ MUTANTS: Final = (
         "behind_a_frame_that_is_to_be_carried_on",
     ),
     Mutant(
+        "let the last gateway to fall silent speak for the zone",
+        _LIVENESS,
+        "        ours = [g for g in ours if self._contacts[g].at > lately] or ours\n",
+        "",
+        "tests/simulation/test_lost_machines.py",
+        "last_webhook_of_no_user",
+    ),
+    Mutant(
+        "leave the last webhook to a lost machine",
+        "presence_actors/core/replica/webhooks/ledger.py",
+        "if not since or status == UserStatus.OFFLINE:",
+        "if True:",
+        "tests/simulation/test_lost_machines.py",
+        "last_webhook_of_no_user",
+    ),
+    Mutant(
         "let an announcement end a lapse",
         "presence_actors/core/replica/gateways/liveness.py",
         " or (g in named and g in self._contacts)",

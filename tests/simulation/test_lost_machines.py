@@ -1,6 +1,7 @@
 """The lease, and what the real supervisor does about a lost machine. All settings are defaults."""
 
 from collections import Counter
+from functools import partial
 from itertools import chain
 
 import pytest
@@ -68,6 +69,38 @@ def test_an_app_can_act_soon_after_the_loss_of_any_machine(fault, lost, nodes) -
     assert (in_room(alice), alice.machine.view(ROOM).quality) == ([STAYS], "complete")
     assert [user for user, _ in leaves(alice)] == [LEAVES, VANISHES]
     assert [one.certain for one in status_frames(alice, USERS[-1])] == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    "fault",
+    ["cut a -> b c", *long_cases("cut a | b c", "cut b c -> a", "delay 4s a | b c rising for 60s")],
+)
+def test_a_machine_that_is_cut_off_for_good_has_the_last_webhook_of_no_user_who_returns(fault):
+    """One of its users signs off every 0.1 s around the cut, and signs in at another machine."""
+    world, users, got = machines(3), [f"user{n}" for n in range(80)], []
+
+    def take(_node, notify, answer) -> None:
+        got.append(notify)
+        world.after(1, lambda: answer(NoticeAnswered(notify.shard, notify.id, True)))
+
+    world.notified = take
+    sign_in(world, [1], ["stays"])
+    clients = sign_in(world, [0], users)
+    world.run(6_000)
+    for n, (user, client) in enumerate(zip(users, clients, strict=True)):
+        world.after(n * 100, partial(client.ask, Bye()))
+        world.after(n * 100 + 2_500, partial(world.client, user, gateways=[1]))
+    world.run(3_000)
+    world.impair(fault)
+    world.run(15_000)
+    before_the_lapse = len(got)
+    world.run(25_000)
+    assert max(Counter(one.user for one in got[before_the_lapse:]).values(), default=0) <= 1
+    assert [one.user for one in got if one.as_of is not None] == []
+    assert [one.status for one in got if one.user == "stays"] == ["online"]
+    for user in users:
+        hers = (one for one in got if one.user == user)
+        assert max(hers, key=lambda one: one.number).status == "online", user
 
 
 def test_a_lapse_ends_the_marks_of_a_machine_that_was_silent_on_and_off() -> None:

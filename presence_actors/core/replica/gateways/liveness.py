@@ -13,7 +13,7 @@ beats say that it has a lease again.
 """
 
 import heapq
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -232,6 +232,13 @@ class GatewayLiveness:
         """Return whether the gateway beside a worker has lost its lease."""
         return any(_worker_beside(one) == name_of(worker) for one in self.lapsed)
 
+    def lost_since(self, workers: Collection[NodeName], now: Now) -> WallMs:
+        """Return the last contact with the latest of our zone's `workers` to lose its lease."""
+        lost = (g for g in self.lapsed if zone_of(g) == self._zone and _worker_beside(g) in workers)
+        contacts = (self.silent.get(gateway, now.wall) for gateway in lost)
+        over = (at for at in contacts if now.wall - at >= self._knobs.lease_ms)
+        return max(over, default=WallMs(0))
+
     @property
     def has_lapses(self) -> bool:
         """Whether a sweep has a lapse to find or to end, or a long silence to close."""
@@ -255,6 +262,9 @@ class GatewayLiveness:
             *map(_worker_beside, serving)
         }
         ours = [g for g in sorted(heard) if zone_of(g) == self._zone]
+        # A cut silences the others one by one. The last of them must not speak for the zone.
+        lately = now.instant - self._after_ms + self._knobs.peer_silence_ms
+        ours = [g for g in ours if self._contacts[g].at > lately] or ours
         self.is_left_behind = bool(ours) and {*serving}.isdisjoint(ours)
 
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:

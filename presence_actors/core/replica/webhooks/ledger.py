@@ -14,6 +14,9 @@ time.
 * During a partition two replicas may both send. If they used one number for two statuses, the
   record becomes `DISPUTED`, and the current status is sent under the next number. If a sender has
   died, the replica that gets its file finds this out.
+* A replica that is cut off sends until it notices, and may never be heard again. Once its machine
+  has lost its lease, each user who has signed in since the cut is therefore sent again. An
+  absent one is not, since that would tell a hidden user from the others.
 * Each `offline` has two numbers. During a silence it is sent with a mark, under the lower one, and
   its record stays `ANNOUNCED`. So whichever replica is the sender when the silence ends sends it
   again without the mark, under the record's own number, which outranks every marked copy.
@@ -104,6 +107,8 @@ class Ledger:
         self._others: list[str] = []
         #: Lower numbers may have been passed by a worker whose file is lost.
         self._least = 0
+        #: The last contact with a peer whose machine has lost its lease.
+        self._lost_since = WallMs(0)
         #: Per user, the last notification that this replica sent: its number, its status, and
         #: whether it was accepted.
         self._last_sent: dict[UserKey, tuple[int, str, bool]] = {}
@@ -119,6 +124,11 @@ class Ledger:
         if event.roster is not None and event.roster.removed_at:
             self._least = max(before, event.roster.removed_at // _MS_PER_SECOND + 1)
         return self._least > before
+
+    def note_lost(self, since: WallMs) -> bool:
+        """Take the last contact with a lost peer. Return whether it is a later loss."""
+        before, self._lost_since = self._lost_since, max(self._lost_since, since)
+        return since > before
 
     def note_file(self, records: Iterable[Row]) -> None:
         """Take a file's records. Their senders are gone, and cannot dispute a number themselves."""
@@ -183,6 +193,8 @@ class Ledger:
         notified, _ = self._rows.last_notified(key)
         if notified.status != status or notified.state == DISPUTED or self.may_be_passed(key):
             return False
+        if self._may_be_outdated(key, status):
+            return False
         if self._zone in notified.zones:
             return notified.zones[self._zone]
         row = self._store.durable.get((*key, NOTIFIED_KEY))
@@ -201,6 +213,16 @@ class Ledger:
         is_recent = self._least * _MS_PER_SECOND - at < self._knobs.horizon_ms
         return number < self._least and (is_recent or notified.status != UserStatus.OFFLINE)
 
+    def _may_be_outdated(self, key: UserKey, status: UserStatus) -> bool:
+        """Return whether a lost peer may have reported the end of a present user's last session."""
+        since, knobs = self._lost_since, self._knobs
+        if not since or status == UserStatus.OFFLINE:
+            return False
+        # It has stopped long before its lease ended, and our new numbers are from after that.
+        passed = (since + knobs.lease_ms // 2) // _MS_PER_SECOND
+        is_old = self._rows.last_notified(key)[1] <= passed
+        return is_old and self._rows.signed_in_at(key) >= since - knobs.webhook_debounce_ms
+
     def _greatest_sent(self, key: UserKey) -> int:
         return max(self._last_sent.get(key, _NOTHING_SENT)[0], self.farewells.number_of(key))
 
@@ -215,9 +237,12 @@ class Ledger:
     def announce(self, key: UserKey, status: UserStatus, now: Now) -> Notify:
         """Record and return the notification for `status`: the announced one, or a new one."""
         notified, number = self._rows.last_notified(key)
-        if not self.is_announced(key, status):
+        is_outdated = self._may_be_outdated(key, status)
+        if is_outdated or not self.is_announced(key, status):
             at = self._rows.changed_at(key) or now.wall
             used = max(number, self._greatest_sent(key), self._least - 1)
+            if is_outdated:
+                used = max(used, (self._lost_since + self._knobs.lease_ms) // _MS_PER_SECOND)
             number = max(_number_after(used, status), at // _MS_PER_SECOND)
             zones = dict.fromkeys([self._zone, *self._others] if self._others else (), False)
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)

@@ -22,7 +22,7 @@ from crdt import Row
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.ids import zone_of
-from presence_actors.core.instants import Instant, Now, WallClock
+from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.webhooks.delivery import Deliveries, Delivery, Stage
@@ -168,6 +168,11 @@ class Notifications:
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the other zones. Once a machine is removed, notify again of all recent users."""
         if self._ledger.note_cluster(event):
+            self.note_all(now)
+
+    def note_lost(self, since: WallMs, now: Now) -> None:
+        """Notify again of the present users about whom a lost peer may have had the last word."""
+        if self._ledger.note_lost(since):
             self.note_all(now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from crdt import Row
 from presence_actors.core.events import ClusterChanged, NoticeAnswered
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica.context import Context
 from presence_actors.core.replica.webhooks.lanes import Kind, Lanes, Waiter
@@ -58,6 +58,10 @@ class Webhooks:
     def note_cluster(self, event: ClusterChanged) -> None:
         """Set the other zones, and the removed machines."""
         self.statuses.note_cluster(event, self._context.now)
+
+    def note_lost(self, since: WallMs) -> None:
+        """Take the last contact with a peer whose machine has lost its lease."""
+        self.statuses.note_lost(since, self._context.now)
 
     def note_answer(self, answer: NoticeAnswered) -> None:
         """Record a receiver's answer."""

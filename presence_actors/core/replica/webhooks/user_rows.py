@@ -22,6 +22,7 @@ from presence_actors.core.values import (
     LeaveReason,
     NotifiedValue,
     decode_end,
+    decode_entry,
     decode_intent,
     decode_last_seen,
     decode_notified,
@@ -130,6 +131,11 @@ class UserRows:
         """Return the user's entries and their tombstones."""
         rows = self._store.presence.topic_rows(key[0], beyond=_NOTHING)
         return [*filterfalse(is_end_request, rows)]
+
+    def signed_in_at(self, key: UserKey) -> WallMs:
+        """Return when the newest of the user's sessions began, or 0 without one."""
+        live = (row for row in self.session_rows(key) if row.live)
+        return max((decode_entry(row.value).since for row in live), default=WallMs(0))
 
     def _ephemeral_end(self, key: UserKey) -> tuple[str, WallMs] | None:
         """Return why and when the user's last session ended, if no last-seen record says so."""
