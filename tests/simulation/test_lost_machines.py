@@ -92,10 +92,10 @@ def test_a_machine_that_is_cut_off_for_good_has_the_last_webhook_of_no_user_who_
         world.after(n * 100 + 2_500, partial(world.client, user, gateways=[1]))
     world.run(3_000)
     world.impair(fault)
-    world.run(15_000)
-    before_the_lapse = len(got)
-    world.run(25_000)
-    assert max(Counter(one.user for one in got[before_the_lapse:]).values(), default=0) <= 1
+    world.run(40_000)
+    count = len(got)
+    world.run(10_000)
+    assert len(got) == count
     assert [one.user for one in got if one.as_of is not None] == []
     assert [one.status for one in got if one.user == "stays"] == ["online"]
     for user in users:

@@ -159,6 +159,19 @@ def test_only_a_trouble_of_the_two_excuses_doubt_about_a_connected_user(look) ->
     assert broken(record, NATIVE, {})[0] == ("needless doubt", 5)
 
 
+def test_a_light_loss_of_packets_excuses_only_a_short_mark_while_it_lasts() -> None:
+    record = record_of(Stay("x", 0), faults=((20 * S, 90 * S),))
+    record.troubles, record.flaky = {("y", ALL): record.faults}, [(20 * S, 50 * S)]
+    assert broken(record, NATIVE, {0: PRESENT, 30: MAYBE_PRESENT, 35: PRESENT}) == []
+    for begin, look, end in (
+        (30, MAYBE_PRESENT, 36),
+        (30, MAYBE_ABSENT, 31),
+        (60, MAYBE_PRESENT, 61),
+    ):
+        looks = {0: PRESENT, begin: look, end: PRESENT}
+        assert broken(record, NATIVE, looks) == [("needless doubt", begin)]
+
+
 def test_a_healthy_gateway_is_ready_and_a_confirmed_block_hides() -> None:
     record = record_of(Stay("x", 0))
     record.troubles = {("x", READY): [(0, 10 * S)]}

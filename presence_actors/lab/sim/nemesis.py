@@ -256,6 +256,7 @@ class Nemesis:
             case "loss":
                 world.impair(line)
                 self.troubles.strike(machine, span_ms, repeats=True)
+                self._record.flaky += [(line.at_ms, line.end_ms)] * (line.amount < _SICK_LOSS)
             case "corrupt" | "duplicate" | "reorder" | "cut-gateway":
                 self._impair_frames(line, machine)
             case verb:
