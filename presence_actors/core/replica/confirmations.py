@@ -87,6 +87,8 @@ class Confirmations:
         #: and for the one that is under way.
         self.asked: dict[NodeId, int] = {}
         self._saving: dict[NodeId, int] = {}
+        #: Who was able to save when the claim was last found right. Only a `hold` changes a claim.
+        self._claimed_for: tuple[bool, list[NodeId | None]] | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -99,6 +101,7 @@ class Confirmations:
         """Send a verdict once all records so far are saved, or an error if they cannot be."""
         now = self._context.now
         self._number += 1
+        self._claimed_for = None
         self.save_at_once()
         until = Instant(now.instant + _WAIT_MS_MAX)
         self._owed.append(_Owed(self._number, until, verdict, send, is_restore))
@@ -106,13 +109,16 @@ class Confirmations:
 
     def renew_claim(self, now: Now, *, can_save: bool) -> None:
         """Have all records saved as for a write, if other files than the claimed ones get them."""
-        witnesses, durable = self._witnesses, self._context.store.durable
-        if witnesses is None or self._owed or not (len(durable) or witnesses.roll.has_claims):
+        if (witnesses := self._witnesses) is None or self._owed:
             return
-        peers = (one for one in self._gossip.local_peers() if one.saves_until > now.instant)
-        able = self._keepers([one for one in peers if one.ready], with_us=can_save)
-        if witnesses.is_outdated(self._context.shard, able):
-            self.hold(Verdict(RequestId(0)), None)
+        peers = [p for p in self._gossip.local_peers() if p.ready and p.saves_until > now.instant]
+        able = can_save, [one.node for one in peers]
+        if able == self._claimed_for:
+            return
+        if len(self._context.store.durable) or witnesses.roll.has_claims:
+            self._claimed_for = able
+            if witnesses.is_outdated(self._context.shard, self._keepers(peers, with_us=can_save)):
+                self.hold(Verdict(RequestId(0)), None)
 
     def save_at_once(self) -> None:
         """Have our file synced with all records so far, as soon as it is free."""

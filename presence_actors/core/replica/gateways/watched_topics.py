@@ -45,7 +45,9 @@ class WatchedTopics:
 
     def tidy(self) -> None:
         """Take the released watchers off the next few topics."""
-        if self._released and not self._clearing:
+        if not self._clearing:
+            if not self._released:
+                return
             self._clearing, self._released = self._released, 0
             self._unvisited = [*self.watchers]
         for _ in range(min(len(self._unvisited), TOPICS_PER_SEGMENT_MAX)):
