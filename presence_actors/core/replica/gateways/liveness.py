@@ -234,8 +234,8 @@ class GatewayLiveness:
 
     def lost_since(self, workers: Collection[NodeName], now: Now) -> WallMs:
         """Return the last contact with the latest of our zone's `workers` to lose its lease."""
-        lost = (g for g in self.lapsed if zone_of(g) == self._zone and _worker_beside(g) in workers)
-        contacts = (self.silent.get(gateway, now.wall) for gateway in lost)
+        ours = (one for one in sorted(self.lapsed) if zone_of(one) == self._zone)
+        contacts = (self.silent.get(g, now.wall) for g in ours if _worker_beside(g) in workers)
         over = (at for at in contacts if now.wall - at >= self._knobs.lease_ms)
         return max(over, default=WallMs(0))
 
