@@ -87,7 +87,8 @@ class Confirmations:
         #: and for the one that is under way.
         self.asked: dict[NodeId, int] = {}
         self._saving: dict[NodeId, int] = {}
-        #: Who was able to save when the claim was last found right. Only a `hold` changes a claim.
+        #: Whether this replica could save, and which peers could, when the claim was last checked.
+        #: Only a `hold` changes a claim.
         self._claimed_for: tuple[bool, list[NodeId | None]] | None = None
 
     @property
