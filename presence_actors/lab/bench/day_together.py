@@ -4,6 +4,7 @@ No server is killed, because the storms of the systems would take the cores from
 """
 
 import contextlib
+import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -13,7 +14,7 @@ import numpy as np
 from presence_actors.lab.bench.day_load import DayLoad, started
 from presence_actors.lab.bench.day_schedule import Schedule, make_schedule
 from presence_actors.lab.bench.figures import Figure
-from presence_actors.lab.bench.meters import Meter, in_turn
+from presence_actors.lab.bench.meters import Meter, in_turn, pin
 from presence_actors.lab.bench.plan import DayPlan
 from presence_actors.lab.bench.systems import DaySystem, Running
 
@@ -44,6 +45,9 @@ def measure_together(
             for system, figures in in_turn(run, zip(systems, found, strict=True)):
                 step(f"{prefix}: {system.title} starts")
                 running, load = stack.enter_context(started(system, plan, schedule.sessions))
+                # Otherwise a frame wakes the generator, which then takes the core from the server
+                # in the middle of a fan-out. Real clients run on other machines.
+                pin(load.cpu.ids, os.sched_getaffinity(0), policy=os.SCHED_BATCH)
                 sides.append(_Side(running, load, schedule, figures))
             step(f"{prefix}: {plan.users:,} users connect")
             for turn, first in enumerate(range(0, plan.users, _CONNECTS_PER_TURN)):
