@@ -38,7 +38,7 @@ spec:
           seccompProfile: {type: RuntimeDefault}
         containers:
           - name: ray
-            image: &image presence:0.6.0.dev0
+            image: &image presence:0.6.0
             securityContext: &unprivileged
               allowPrivilegeEscalation: false
               capabilities: {drop: [ALL]}
@@ -154,7 +154,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: presence:0.6.0.dev0
+          image: presence:0.6.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [bash, -ec]
           args:

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     )
 
 #: The builds of both wheels read this line.
-__version__ = "0.6.0.dev0"
+__version__ = "0.6.0"
 
 __all__ = [
     "ConfigError",
