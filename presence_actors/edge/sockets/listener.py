@@ -255,6 +255,7 @@ class PortRouter:
         self.buffer = bytearray(CLIENT_FRAME_BYTES_MAX)
         #: Connections that are not routed yet.
         self.waiting: set[asyncio.Transport] = set()
+        self.is_closed = False
         #: Passes a connection to another gateway, if it is meant for one, and says so.
         self.give_away: Callable[[asyncio.Transport, bytes], bool] | None = None
         self._setup_tasks: set[asyncio.Task[None]] = set()
@@ -272,7 +273,8 @@ class PortRouter:
         task.add_done_callback(self._setup_tasks.discard)
 
     def close(self) -> None:
-        """Abort all connections that are not routed yet."""
+        """Abort all connections that are not routed yet, also those that are still being set up."""
+        self.is_closed = True
         for transport in list(self.waiting):
             transport.abort()
 
@@ -296,7 +298,11 @@ class _Unrouted(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Track the connection and start the timeout for its request head."""
-        self._transport = stream = cast("asyncio.Transport", transport)
+        stream = cast("asyncio.Transport", transport)
+        if self._router.is_closed:
+            stream.abort()
+            return
+        self._transport = stream
         self._router.waiting.add(stream)
         self._timer = asyncio.get_running_loop().call_later(
             self._router.head_ms / 1_000, stream.abort

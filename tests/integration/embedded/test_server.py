@@ -257,3 +257,26 @@ def test_a_user_of_a_namespace_shows_only_there():
             assert server.backend_for("acme").absent(["ann", "bob", "cat"]) == ["cat"]
         with pytest.raises(UsageError, match="namespace"):
             server.connect("ann", namespace="no such/name")
+
+
+@pytest.mark.slow
+def test_a_stop_closes_the_connections_that_arrive_with_it(leaves_nothing):
+    def keep_calling(port, callers):
+        with contextlib.suppress(OSError):
+            while len(callers) < 300:
+                callers.append(socket.create_connection(("127.0.0.1", port), timeout=5))
+                callers[-1].sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+
+    for _ in range(10):
+        callers = []
+        with Server() as server:
+            port = int(server.http_url.rpartition(":")[2])
+            thread = threading.Thread(target=keep_calling, args=(port, callers))
+            thread.start()
+            while len(callers) < 20 and thread.is_alive():
+                time.sleep(0)
+        thread.join()
+        for caller in callers:
+            with caller, contextlib.suppress(ConnectionResetError):
+                while caller.recv(4_096):
+                    pass

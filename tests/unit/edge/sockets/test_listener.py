@@ -167,6 +167,8 @@ def test_closing_the_router_aborts_unrouted_connections() -> None:
         wire = house.arrive(b"GET /ws")
         house.router.close()
         assert wire.aborted.is_set()
+        assert house.arrive(b"GET /healthz HTTP/1.1\r\n\r\n").aborted.is_set()
+        assert house.http == []
 
     play(story)
 
