@@ -158,6 +158,8 @@ class GatewayView(msgspec.Struct, frozen=True):
     unready: Unready | None = None
     #: The shards without a synced replica here, except those that wait for their records.
     shards_missing: int = 0
+    #: Those of them that have just left a synced replica for a better one, which is no trouble.
+    shards_moving: int = 0
     #: Those of `sessions` that are past their time, while a silence or an overload keeps them. A
     #: drain awaits all others, since the replicas would begin the wait for their clients again.
     kept: int = 0

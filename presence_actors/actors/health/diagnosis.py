@@ -463,7 +463,9 @@ class _Rules:
             elif isinstance(view, WorkerView) and not view.ready:
                 ready = sum(replica.ready for replica in view.replicas)
                 cause = f"{ready} of {len(view.replicas)} shards are; it syncs from its peers"
-            elif isinstance(view, GatewayView) and not view.is_whole and view.draining is None:
+            elif isinstance(view, GatewayView) and view.draining is None:
+                if view.ready and view.shards_missing == view.shards_moving:
+                    continue
                 cause = self._gateway_unready(name, view)
             else:
                 continue

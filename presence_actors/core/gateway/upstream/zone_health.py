@@ -237,6 +237,12 @@ class ZoneHealth:
         return sum(not one.is_current for one in self._open_shards())
 
     @property
+    def shards_moving(self) -> int:
+        """The number of missing shards that have just begun a planned change of replica."""
+        moved = [one.health for one in self._upstreams if one.overlap is not None]
+        return sum(not (one.is_current or one.reach.awaits_records) for one in moved)
+
+    @property
     def unready(self) -> Unready | None:
         """Why clients are better off at another gateway, or None.
 

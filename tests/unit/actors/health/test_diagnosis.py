@@ -256,7 +256,9 @@ def test_a_seat_that_is_not_ready_says_why_and_causes_no_lag() -> None:
 
 def test_a_gateway_that_lacks_a_shard_or_is_unsteady_or_has_lapsed_says_so() -> None:
     zone = Zone()
-    zone.change("a/g1", "view", shards_missing=1)
+    zone.change("a/g1", "view", shards_missing=1, shards_moving=1)
+    assert found(zone) == []
+    zone.change("a/g1", "view", shards_missing=2)
     assert "is only partly ready" in only(zone, "not_ready gateway-1")
     zone.change("a/g1", "view", ready=False, unready="unsteady")
     assert "keeps stalling" in only(zone, "not_ready gateway-1")

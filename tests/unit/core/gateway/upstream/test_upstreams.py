@@ -293,6 +293,20 @@ def test_a_gateway_returns_to_its_own_worker_once_that_is_synced_and_stays() -> 
     assert (trial.chosen(), trial.upstream.number) == (W1, 2)
 
 
+def test_a_shard_counts_as_moving_only_at_the_start_of_a_planned_change() -> None:
+    """`presence status` calls the other missing shards a trouble. W1 never confirms the move."""
+    trial = standing(W0, own_worker=W1)
+    health = trial.upstreams.health
+    streams_after(trial, 1, {W0: [0], W1: [0]})
+    assert (trial.chosen(), health.shards_missing, health.shards_moving) == (W1, 1, 1)
+    streams_after(trial, 2 * SILENCE // BEAT, {W0: [0], W1: [0]})
+    assert (health.shards_missing, health.shards_moving) == (1, 0)
+
+    trial = standing()
+    trial.moves()
+    assert (trial.upstreams.health.shards_missing, trial.upstreams.health.shards_moving) == (1, 0)
+
+
 def test_a_gateway_does_not_return_to_a_silent_own_worker() -> None:
     """The last answer of that worker still says that it is synced."""
     trial = standing(W1, own_worker=W1)
