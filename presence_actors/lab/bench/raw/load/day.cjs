@@ -95,7 +95,8 @@ function startHeartbeats() {
 }
 
 async function sleepUntil(at) {
-  if (at > performance.now()) await sleep(at - performance.now());
+  const waitMs = at - performance.now();
+  if (waitMs > 0) await sleep(waitMs);
 }
 
 const COMMANDS = {
