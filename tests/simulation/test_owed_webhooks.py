@@ -14,6 +14,7 @@ from presence_actors.core.shared.rules import is_on
 from presence_actors.core.shared.trigger_records import ended
 from presence_actors.core.trigger_views import TriggerQuestion
 from presence_actors.core.vocabulary import Bye, Set
+from presence_actors.lab.sim.cluster import supervisors
 from tests.long_runs import seeds
 from tests.simulation.seats import AFTER_MS, PLAYERS, ZONE, Club, S, one_node, table_of
 
@@ -23,6 +24,14 @@ HOUR = 3_600 * S
 #: As in the manual.
 LONGEST_PAUSE_MS = 375 * S
 ONE_NODE = ZONE[:1]
+#: Beats and the supervisor's rounds take most of an idle day's CPU. Webhooks keep their times.
+RARE_BEATS = {
+    "gateway_beat_ms": S,
+    "gossip_idle_ms": S,
+    "gateway_lease_ms": 4 * S,
+    "peer_silence_ms": 2 * S,
+    "unreachable_after_ms": 4 * S,
+}
 
 
 def listed(club: Club) -> list:
@@ -60,9 +69,12 @@ def ids_of(commands: list[WhenGone]) -> set[str]:
 @pytest.mark.parametrize(
     "skips", [True, pytest.param(False, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
 )
-def test_three_users_fail_for_four_days_and_then_everything_arrives(skips) -> None:
+def test_three_users_fail_for_four_days_and_then_everything_arrives(skips, monkeypatch) -> None:
     """The gate skips most of each day, which takes the long run minutes."""
-    club, statuses, freed, tried = Club(machines=1, shards=1), {}, [], []
+    if not skips:
+        monkeypatch.setattr(supervisors, "_ROUND_MS", 5 * S)
+    club = Club(machines=1, shards=1, **({} if skips else RARE_BEATS))
+    statuses, freed, tried = {}, [], []
     club.check_every = club.encode_every = 100_000
     broken = {
         "ann": {"reason": "status 410"},
