@@ -216,19 +216,10 @@ class Revocations:
 
     def are_loaded(self, identity: Identity) -> bool:
         """Return whether this gateway has ever had the revocations that could name a token."""
-        return not self._missing(identity)
-
-    def are_closed(self, identity: Identity) -> bool:
-        """Return whether it lacks them because their replica says that it lacks them too."""
-        reaches = (self._upstreams.by_shard[one].health.reach for one in self._missing(identity))
-        return any(one.members and not one.ready for one in reaches)
-
-    def _missing(self, identity: Identity) -> list[ShardId]:
         if identity.issued is None:
-            return []  # The token counts as new, so no earlier revocation applies.
+            return True  # The token counts as new, so no earlier revocation applies.
         topics = (user_topic(identity.namespace, user) for user in (identity.user, ALL))
-        shards = (self._upstreams.of(topic).shard for topic in topics)
-        return [one for one in shards if not self.has_all_of(one)]
+        return all(self.has_all_of(self._upstreams.of(topic).shard) for topic in topics)
 
     def has_all_of(self, shard: ShardId) -> bool:
         """Return whether this gateway has ever had all revocations of a shard."""

@@ -56,7 +56,7 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 
-_CLOSED = "the service lacks the records that say whether this token is revoked; try again"
+_UNCHECKED = "this gateway lacks the records that say whether the token is revoked; try again"
 #: How often a client reports that its device is in use, unless `welcome` has `away_ms`.
 _REPORT_MS = 60_000
 
@@ -131,10 +131,10 @@ class Admission:
             gateway.registry.history.note_refusal(identity, Cause.REFUSED, OTHER_USER)
             self._connections.close(connection.id, CloseCode.KICKED, OTHER_USER)
             return
-        if not hello.session and gateway.revocations.are_closed(identity):
+        if not (hello.session or gateway.revocations.are_loaded(identity)):
             # A session that resumes is held instead. Otherwise its user would seem to have left.
-            gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _CLOSED)
-            self._connections.close(connection.id, CloseCode.BUSY, "a shard is closed")
+            gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _UNCHECKED)
+            self._connections.close(connection.id, CloseCode.BUSY, "the revocations have not loaded")
             return
         if not hello.session and gateway.upstreams.beats.awaits_time:
             # An id from a slow clock would later pass for one from before a restart.

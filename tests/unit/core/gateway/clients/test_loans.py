@@ -59,10 +59,16 @@ def test_the_last_answer_to_another_gateway_completes_no_loan():
 
 
 @pytest.mark.parametrize(("session", "is_welcome"), [("", False), ("s1", True)])
-def test_a_closed_shard_refuses_a_new_session_and_holds_one_that_resumes(session, is_welcome):
+@pytest.mark.parametrize(
+    "reach",
+    [NOT_READY, replace(NOT_READY, members=("a/w0",), awaits_records=True)],
+    ids=["starting", "closed"],
+)
+def test_without_revocations_a_new_session_is_refused_and_one_that_resumes_is_held(
+    reach, session, is_welcome
+):
     stage = AccessStage(ready=False)
-    health = stage.machine._gateway.upstreams.by_shard[SHARD].health
-    health.reach = replace(NOT_READY, members=("a/w0",), awaits_records=True)
+    stage.machine._gateway.upstreams.by_shard[SHARD].health.reach = reach
     connection = stage.opens(token("ann"), session)
     (answer, *_) = told(stage.last, connection)
     assert isinstance(answer, Welcome) if is_welcome else answer.code == "unavailable"

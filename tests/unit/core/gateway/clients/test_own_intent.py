@@ -17,7 +17,7 @@ def test_the_intent_is_withheld_until_the_token_is_known_to_be_unrevoked(monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(Revocations, "are_loaded", lambda *_: False)
         stage.happens(ClientConnected(9, token("alice")))
-        effects = stage.says(9, Hello(caps=["own"])) + stage.ticks()
+        effects = stage.says(9, Hello(session="s1", caps=["own"])) + stage.ticks()
         assert [type(frame).__name__ for frame in told(effects, 9)] == ["Welcome"]
     assert told(stage.passes(1_000), 9) == [OwnIntent(status="invisible")]
 
