@@ -2,9 +2,10 @@
 
 A mutant is caught if a test fails with it, and then passes without it. The exit status is 1 if a
 mutant is not caught, or cannot be inserted because the source has changed. Arguments pick the
-mutants whose names contain one of them.
+mutants whose names contain one of them, and `--clock` those whose tests have that clock.
 """
 
+import argparse
 import os
 import re
 import shutil
@@ -31,6 +32,7 @@ _FAILED = 1
 #: Each mutant starts a pytest, so it loads no plugin and formats no source that it does not need.
 _OPTIONS = ("-qx", "--tb=short", "-pno:xdist", "-pno:pytest_cov")
 _JOBS = 2
+_REAL_CLOCK = "tests/integration"
 
 
 def _copy_project(to: Path) -> Path:
@@ -89,9 +91,22 @@ def _run_mutant(mutant: Mutant, copy: Path) -> tuple[bool, str]:
     return True, found[1]
 
 
+def _picked() -> list[Mutant]:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("words", nargs="*", default=[""])
+    parser.add_argument("--clock", choices=["real", "virtual"])
+    given = parser.parse_args()
+    return [
+        one
+        for one in MUTANTS
+        if any(word in one.name for word in given.words)
+        and given.clock in (None, "real" if one.tests.startswith(_REAL_CLOCK) else "virtual")
+    ]
+
+
 def main() -> int:
     """Run the mutants, two at a time. Each job has one copy of the project."""
-    mutants = [one for one in MUTANTS if any(word in one.name for word in sys.argv[1:] or [""])]
+    mutants = _picked()
     found: dict[str, tuple[bool, str]] = {}
     console = Console()
     copies: SimpleQueue[Path] = SimpleQueue()
