@@ -264,6 +264,34 @@ def test_a_closed_shard_leaves_the_users_of_the_others_certain() -> None:
     assert site.reports(site.tabs(0, others))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("stall_ms", [1_500, 2_800, 5_000])
+def test_a_gateway_that_stalls_as_a_closed_shard_opens_causes_no_false_leave(stall_ms) -> None:
+    """The wait after the restart is over, and the gateway still withholds that shard's sessions."""
+    site = Site(machines=5)
+    owners = [{*placed_on(shard, site.directory("a").layout)} for shard in SHARDS]
+    closed = next(shard for shard in SHARDS if "a/w0" not in owners[shard])
+    other = next(shard for shard in SHARDS if owners[shard] != owners[closed])
+    first = [index for index, machine in enumerate(site.sites) if machine not in owners[closed]]
+    (tab,) = site.tabs(0, [closed])
+    watchers = [site.watch(one, [tab.name], user_in(other, f"alice{one}-")) for one in first]
+    for machine in site.sites:
+        site.power_off(machine)
+    site.run(S)
+    for index in first:
+        site.power_on(site.sites[index])
+    site.run(110 * S)
+    for machine in sorted(owners[closed]):
+        site.power_on(machine)
+    shards = [site.gateway(one)._gateway.upstreams.by_shard[closed] for one in first]
+    assert site.run_until(lambda: any(one.health.reach.ready for one in shards), 60 * S)
+    site.stand_still(tab.machine._handshake.gateway.replace("/g", "/w"), stall_ms)
+    site.run(40 * S)
+    for watcher in watchers:
+        shown = [(one.status, one.certain) for one in status_frames(watcher, tab.name)]
+        assert (("offline", True) in shown, shown[-1]) == (False, ("online", True))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("reader", ["native", *long_cases("http")])
 def test_a_shard_that_has_lost_its_sessions_marks_only_its_own_users(reader: str) -> None:

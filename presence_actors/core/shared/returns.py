@@ -327,6 +327,14 @@ class WorkerReturns(Returns):
         """Return `awaits_ms` for a `BeatAck`."""
         return max(0, self._refused_until - now.instant)
 
+    def written_by(self, shard: ShardId | None) -> int:
+        """Return by when each gateway has written the sessions of a shard, or is found silent.
+
+        It withholds them while it lacks the shard. None stands for all shards.
+        """
+        lacked_at = (at for one, at in self._lacked_at.items() if shard in (None, one))
+        return max(lacked_at, default=LONG_AGO) + self._knobs.margin_ms
+
     def hold_of(
         self,
         due: int,
@@ -346,8 +354,7 @@ class WorkerReturns(Returns):
         if memory is Memory.LACKING or not self.has_had_chance(due, 0, news, now, Trace.LEFT):
             return Hold(Wait.RETURNS)
         returns_until = self.due(due, 0, now, news.found_dead_at, trace)
-        lacked_at = (at for shard, at in self._lacked_at.items() if own in (None, shard))
-        until = max(returns_until, max(lacked_at, default=LONG_AGO) + self._knobs.margin_ms)
+        until = max(returns_until, self.written_by(own))
         if until <= news.heard_at:
             return None
         return Hold(Wait.RETURNS if returns_until > news.heard_at else Wait.SHARD, until)
@@ -411,8 +418,10 @@ class ShardMemory:
     nobody announces them again. It is then `LACKING` once more.
     """
 
-    def __init__(self, returns: WorkerReturns, started: int, now: Now, *, is_first: bool) -> None:
-        self._returns = returns
+    def __init__(
+        self, returns: WorkerReturns, shard: ShardId, started: int, now: Now, *, is_first: bool
+    ) -> None:
+        self._returns, self._shard = returns, shard
         self._started = started
         #: Since when this replica, or one that has filled it, has had all sessions.
         self._began = started if is_first else sys.maxsize
@@ -476,7 +485,8 @@ class ShardMemory:
         due = returns.due(lost_at, returns.restart_ms, now)
         if lost_at > LONG_AGO:
             # The time for which it was closed does not count towards the limit of the wait.
-            due = max(due, returns.due(self._unready_at, 0, now))
+            opened_at = max(self._unready_at, returns.written_by(self._shard))
+            due = max(due, returns.due(opened_at, 0, now))
         if is_ready and news.heard_at >= due:
             self._state = Memory.WHOLE
         if now.instant >= due or self.is_settled:

@@ -160,7 +160,7 @@ def verdict(memory: ShardMemory, now: int, heard_at: int | None = None) -> Memor
 
 
 def memory_of(returns: WorkerReturns, *, is_first: bool = False) -> ShardMemory:
-    return ShardMemory(returns, 0, at(0), is_first=is_first)
+    return ShardMemory(returns, 0, 0, at(0), is_first=is_first)
 
 
 @pytest.mark.parametrize(("ended", "early"), [(None, NEW), (0, LACKING)])
@@ -223,6 +223,13 @@ def test_a_replica_takes_over_the_verdict_of_an_older_peer(theirs, age_ms, is_lo
     memory = memory_of(worker())
     memory.note_peer(theirs, age_ms, at(S), is_local=is_local)
     assert next(now for now in range(S, OLD, S) if verdict(memory, now) is WHOLE) == whole_at
+
+
+@pytest.mark.parametrize(("lacks", "wait_ms"), [((0,), KNOBS.margin_ms), ((1,), 0)])
+def test_the_wait_outlasts_a_gateway_that_lacks_the_shard(lacks, wait_ms) -> None:
+    memory = memory_of(returns := worker())
+    beats(returns, G0, RESTART, lacks=lacks)
+    assert [verdict(memory, RESTART + wait_ms + one) for one in (-1, 0)] == [LACKING, WHOLE]
 
 
 def test_a_settled_replica_repeats_its_report() -> None:
