@@ -1,10 +1,10 @@
 """Decides when a supervisor orders its own successor, as a command would. Does no I/O.
 
-It does so to leave a machine that Ray drains, to take back a release that does not start, and to
-give a pool another size. A pool grows as soon
-as a machine has passed its check. It shrinks only by machines that are no longer expected back, so
-that a reboot moves no shard. Their nodes have long moved to the others by then, and a zone in doubt
-keeps its size. So a change of size never decides which side of a cut has the majority.
+It does so to leave a machine that Ray drains or that is unfit, to take back a release that does not
+start, and to give a pool another size. A pool grows as soon as a machine has passed its check. It
+shrinks only by machines that are no longer expected back, so that a reboot moves no shard. Their
+nodes have long moved to the others by then, and a zone in doubt keeps its size. So a change of size
+never decides which side of a cut has the majority.
 """
 
 from collections import Counter
@@ -47,13 +47,17 @@ class Succession:
         }
         self._counts[len(usable)] = now
         config = settings.config
-        if config.nodes_per_machine and usable and not is_changing and self.is_calm():
+        is_at_rest = not is_changing and self.is_calm()
+        if config.nodes_per_machine and usable and is_at_rest:
             config = sized_for(config, len(usable))
             if config.nodes < settings.config.nodes:
                 awaited = sized_for(config, max(self._counts))
                 config = min(awaited, settings.config, key=lambda one: one.nodes)
         is_resized = config.nodes != settings.config.nodes
-        if not (usable and (is_resized or self._is_exposed(machines, here))):
+        # On a full disk it can write no backup. It first sees the nodes running, since a successor
+        # does not know on which machines they have failed.
+        is_unfit = is_at_rest and here in machines and bool(machines[here].hindrance)
+        if not (usable and (is_resized or is_unfit or self._is_exposed(machines, here))):
             return None
         order = replace(
             settings.order,

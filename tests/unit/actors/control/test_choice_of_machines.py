@@ -92,6 +92,23 @@ def test_a_supervisor_hands_over_before_ray_ends_it(machines, known, listed) -> 
     )
 
 
+@pytest.mark.parametrize(
+    ("is_settled", "is_changing", "leaves"),
+    [(True, False, True), (False, False, False), (True, True, False)],
+)
+def test_a_supervisor_leaves_an_unfit_machine_once_the_nodes_run(
+    is_settled, is_changing, leaves, monkeypatch
+) -> None:
+    supervision = Stage().supervision
+    monkeypatch.setattr(supervision, "is_settled", lambda: is_settled)
+    settings = Settings(config=CONFIG, link_secret=Secret(b"s"), order=Order(machines=("Y", "Z")))
+    successor = Succession(settings, supervision, 0).successor(
+        {"y": Y, "z": BROKEN}, "z", 0, is_changing=is_changing
+    )
+    wanted = Order(number=1, machines=("Y",), is_handover=True) if leaves else None
+    assert (successor and successor.order) == wanted
+
+
 def test_a_pool_stops_growing_where_its_ports_would_meet_those_of_the_links() -> None:
     config = ClusterConfig(nodes_per_machine=4, link_port=4010, replicas=3)
     assert [sized_for(config, count).nodes for count in (0, 2, 3)] == [3, 8, 10]
