@@ -134,7 +134,9 @@ class Admission:
         if not (hello.session or gateway.revocations.are_loaded(identity)):
             # A session that resumes is held instead. Otherwise its user would seem to have left.
             gateway.refuse(connection.id, None, ErrorCode.UNAVAILABLE, _UNCHECKED)
-            self._connections.close(connection.id, CloseCode.BUSY, "the revocations have not loaded")
+            self._connections.close(
+                connection.id, CloseCode.BUSY, "the revocations have not loaded"
+            )
             return
         if not hello.session and gateway.upstreams.beats.awaits_time:
             # An id from a slow clock would later pass for one from before a restart.
