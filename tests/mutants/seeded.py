@@ -1415,10 +1415,18 @@ MUTANTS: Final = (
     Mutant(
         "fire for a user whose own shard is down",
         _RETURNS,
-        "if own in (None, shard))",
-        "if False)",
+        "max(returns_until, self.written_by(own))",
+        "returns_until",
         _SEATS,
         "own_shard_is_down",
+    ),
+    Mutant(
+        "be certain of a shard's users while a gateway withholds their sessions",
+        _RETURNS,
+        "max(self._unready_at, returns.written_by(self._shard))",
+        "self._unready_at",
+        "tests/unit/core/shared/test_returns.py",
+        "outlasts_a_gateway_that_lacks",
     ),
     Mutant(
         "never fire a trigger that has rested",
