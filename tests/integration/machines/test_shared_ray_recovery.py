@@ -237,13 +237,16 @@ def test_a_broken_release_stays_contained_and_the_next_goes_in(ray) -> None:
 
 
 def test_a_full_disk_a_killed_node_and_a_drain_close_no_shard(ray) -> None:
-    full = ray.add()
-    full.run("mkdir /tmp/ray; mount -t tmpfs -o size=1500m,mode=1777 disk /tmp/ray")
-    full.shell("mkdir /tmp/ray/local; ln -s /tmp/ray/local .local")
-    full.start_ray()
-    drained, _ = ray.join(2)
+    """The disk is that of the supervisor's machine, which must leave too."""
+    machines = [ray.add() for _ in range(3)]
+    for host in machines:
+        host.run("mkdir /tmp/ray; mount -t tmpfs -o size=1500m,mode=1777 disk /tmp/ray")
+        host.shell("mkdir /tmp/ray/local; ln -s /tmp/ray/local .local")
+        host.start_ray()
     ray.prepare()
     ray.start()
+    full = ray.supervisor().host
+    drained, _ = (host for host in machines if host is not full)
     with ray.crowd() as crowd:
         full.run(
             "setsid sh -c 'while sleep 1; do cat /dev/zero >>/tmp/ray/full; done' &>/dev/null &"
