@@ -54,8 +54,8 @@ class Succession:
                 awaited = sized_for(config, max(self._counts))
                 config = min(awaited, settings.config, key=lambda one: one.nodes)
         is_resized = config.nodes != settings.config.nodes
-        # On a full disk it can write no backup. It first sees the nodes running, since a successor
-        # does not know on which machines they have failed.
+        # A supervisor on a full disk cannot prepare a backup for a bucket. It leaves only when all
+        # nodes run, because its successor would not know on which machines they have failed.
         is_unfit = is_at_rest and here in machines and bool(machines[here].hindrance)
         if not (usable and (is_resized or is_unfit or self._is_exposed(machines, here))):
             return None
