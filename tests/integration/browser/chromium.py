@@ -34,6 +34,20 @@ _FLAGS: Final = (
 _MESSAGE_BYTES: Final = 1 << 26
 _KEY_CODES: Final = {"Tab": 9, "Enter": 13, "ArrowRight": 39}
 _TABS_MAX: Final = 30
+_AIMS_MAX: Final = 10
+_AIM: Final = """(selector) => {
+  document.querySelector(selector).scrollIntoView({ block: "nearest" })
+  const box = () => document.querySelector(selector)?.getBoundingClientRect()
+  const aimed = box()
+  window.hasMissed = false
+  addEventListener("click", (event) => {
+    window.hasMissed = JSON.stringify(box()) !== JSON.stringify(aimed)
+    if (!window.hasMissed) return
+    event.preventDefault()
+    event.stopPropagation()
+  }, { capture: true, once: true })
+  return { x: aimed.x + aimed.width / 2, y: aimed.y + aimed.height / 2 }
+}"""
 
 
 def find_chromium() -> str | None:
@@ -133,13 +147,19 @@ class Chromium(Page):
         return told["result"].get("value")
 
     async def click(self, selector: str) -> None:
-        """Click with the mouse on the middle of an element, and so on whatever covers it."""
-        element = f"document.querySelector({selector!r})"
-        await self.look(f"{element}.scrollIntoView({{ block: 'nearest' }})")
-        box = await self.look(f"{element}.getBoundingClientRect().toJSON()")
-        at = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
-        for kind in ("mousePressed", "mouseReleased"):
-            await self.say("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **at)
+        """Click with the mouse on the middle of an element, and so on whatever covers it.
+
+        If the element has moved since it was aimed at, the page gets nothing of that click.
+        """
+        for _ in range(_AIMS_MAX):
+            at = await self.look(f"({_AIM})({selector!r})")
+            for kind in ("mousePressed", "mouseReleased"):
+                await self.say(
+                    "Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **at
+                )
+            if not await self._glance("window.hasMissed"):
+                return
+        raise AssertionError(f"{selector} does not hold still")
 
     async def key(self, name: str) -> None:
         """Press and release a key."""
