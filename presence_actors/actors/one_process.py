@@ -213,7 +213,8 @@ class OneProcessZone:
         if self._state is not None and roll is None:
             self._state.note_roll(b"")
 
-    async def _ask(self, seat: Seat, method: str, *arguments: object) -> object:
+    async def _ask(self, seat: Seat, method: str, *arguments: object, **_: float) -> object:
+        """Call a method of a seat. No timeout applies, since no answer can get lost here."""
         result: object = getattr(self.seats[seat], method)(*arguments)
         return await result if isawaitable(result) else result
 

@@ -9,6 +9,7 @@ import contextlib
 import logging
 import os
 import socket
+import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
 from inspect import isawaitable
 from pathlib import Path
@@ -30,6 +31,8 @@ _SOCKET: Final = "control"
 #: The longest path of a Unix socket on macOS. Linux allows 107 bytes.
 _PATH_BYTES_MAX: Final = 103
 _ANSWER_SECONDS: Final = 30.0
+#: All threads have one working folder.
+_changing_folder: Final = threading.Lock()
 #: {method of a worker: the types of its arguments and of its result}.
 _METHODS: Final[dict[str, tuple[Any, Any]]] = {
     "directory": (tuple[()], Directory),
@@ -53,11 +56,13 @@ class ServerControl:
         directory: Directory = self.ask(Seat(self.config.zone, "worker", 0), "directory")
         return directory
 
-    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401  # by method
+    def ask(
+        self, seat: Seat, method: str, *arguments: object, timeout_s: float = _ANSWER_SECONDS
+    ) -> Any:  # noqa: ANN401  # by method
         """Call a method of a worker. Raise `PresenceError` if the server does not answer."""
         try:
             with socket.socket(socket.AF_UNIX) as link, link.makefile("rb") as answer:
-                link.settimeout(_ANSWER_SECONDS)
+                link.settimeout(timeout_s)
                 with _address_in(self._folder) as address:
                     link.connect(address)
                 link.sendall(_encode((seat, method, arguments)))
@@ -101,7 +106,7 @@ def _address_in(folder: Path) -> Iterator[str]:
     if len(os.fsencode(folder / _SOCKET)) <= _PATH_BYTES_MAX:
         yield str(folder / _SOCKET)
     else:
-        with contextlib.chdir(folder):
+        with _changing_folder, contextlib.chdir(folder):
             yield _SOCKET
 
 

@@ -6,8 +6,9 @@ import os
 import shutil
 import tempfile
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterator
+from concurrent.futures import Future
 from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -15,11 +16,13 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from crdt import Key, Row
+from presence_actors.actors.backups.recall import in_daemon
 from presence_actors.actors.directory import Directory, Seat, cluster_changed, find_seat
 from presence_actors.actors.local.state_folder import command_for, end_file_in, write_end
 from presence_actors.config import FOREVER_MS, ClusterConfig
-from presence_actors.core.ids import ShardId
+from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import SAVE_SLOW_MS
 from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.replica.persistence import batches_by_shard
 from presence_actors.core.replica.records.adoption import to_report_anew
@@ -39,6 +42,10 @@ from presence_actors.storage.tables import is_empty
 from presence_actors.storage.worker_disk import files_of_zone
 
 _PARTIAL: Final = ".partial-backup-"
+#: A worker may wait two slow saves for its own disk and its peer's, behind other batches.
+_ANSWER_SECONDS: Final = 6 * SAVE_SLOW_MS / 1_000
+#: While one is encoded here, a replica merges a second, and its peer saves a third.
+_BATCHES_AT_ONCE: Final = 3
 
 
 class Service(Protocol):
@@ -53,8 +60,8 @@ class Service(Protocol):
         """Return its directory."""
         ...
 
-    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        """Call a method of a seat, or raise `Unavailable`."""
+    def ask(self, seat: Seat, method: str, *arguments: object, timeout_s: float) -> Any:  # noqa: ANN401
+        """Call a method of a seat, from any thread, or raise `Unavailable`."""
         ...
 
 
@@ -182,15 +189,23 @@ def restore(
         ended_intent_ms=FOREVER_MS if replace else cluster.config.knobs.ended_intent_ms,
     )
     counts = Counter({Restored.VOID: outdated})
+
+    def send(shard: ShardId, rows: list[Row]) -> dict[Restored, int]:
+        outcomes: dict[Restored, int] | str = shards.ask(shard, "restore", rows, replace)
+        if isinstance(outcomes, str):
+            raise Unavailable(what=outcomes, where=f"cluster {cluster.config.zone}")
+        return outcomes if _counts(rows[0], shard) else {}
+
     # All markers go first. Otherwise an interrupted restore could bring a forgotten user back.
     for some in (filter(is_marker, records), filterfalse(is_marker, records)):
+        sent: deque[Future[dict[Restored, int]]] = deque()
         for shard, rows in batches_by_shard(some, shards=cluster.config.shards):
-            if only is not None and shard not in only:
-                continue
-            outcomes = shards.ask(shard, "restore", rows, replace)
-            if isinstance(outcomes, str):
-                raise Unavailable(what=outcomes, where=f"cluster {cluster.config.zone}")
-            counts.update(outcomes if _counts(rows[0], shard) else ())
+            if only is None or shard in only:
+                sent.append(in_daemon(send, shard, rows))
+            if len(sent) == _BATCHES_AT_ONCE:
+                counts.update(sent.popleft().result())
+        for one in sent:
+            counts.update(one.result())
     return counts
 
 
@@ -231,6 +246,8 @@ class _Shards:
     def __init__(self, cluster: Service) -> None:
         self._cluster = cluster
         self._zone = cluster_changed(cluster.directory())
+        #: Workers that have failed to answer are asked last.
+        self._silent: set[NodeName] = set()
 
     def export(self, shard: ShardId) -> Iterator[ShardChanges]:
         """Yield the records and sessions of a shard. A record that changes may come twice."""
@@ -245,12 +262,19 @@ class _Shards:
         """Return the first answer that is not None."""
         config = self._cluster.config
         layout = self._zone.layout or layout_of(self._zone.workers, replicas=config.replicas)
-        for name in members_of(shard, layout):
-            with contextlib.suppress(Unavailable):
-                answer = self._cluster.ask(find_seat(config, name), method, shard, *arguments)
+        for name in sorted(members_of(shard, layout), key=lambda one: one in self._silent):
+            seat = find_seat(config, name)
+            try:
+                answer = self._cluster.ask(
+                    seat, method, shard, *arguments, timeout_s=_ANSWER_SECONDS
+                )
+            except Unavailable:
+                self._silent.add(name)
+            else:
                 if answer is not None:
                     return answer
+        status = command_for(config.zone, "status")
         raise Unavailable(
-            what=f"shard {shard} has no synced replica (see {command_for(config.zone, 'status')})",
+            what=f"shard {shard} has no synced replica that answers (see {status})",
             where=f"cluster {config.zone}",
         )

@@ -70,11 +70,11 @@ class BackupKeeper:
         """Return the zone's directory."""
         return self._supervision.directory
 
-    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+    def ask(self, seat: Seat, method: str, *arguments: object, timeout_s: float) -> Any:  # noqa: ANN401
         """Call a method of a seat, from another thread than the loop's."""
 
         async def call() -> object:
-            return await self._ask(seat, method, *arguments)
+            return await self._ask(seat, method, *arguments, timeout_s=timeout_s)
 
         try:
             return asyncio.run_coroutine_threadsafe(call(), self._loop).result(LAST_BACKUP_SECONDS)

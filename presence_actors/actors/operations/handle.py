@@ -177,7 +177,9 @@ class ZoneHandle:
 
     # Calling actors through Ray.
 
-    def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+    def ask(
+        self, seat: Seat, method: str, *arguments: object, timeout_s: float = CALL_SECONDS
+    ) -> Any:  # noqa: ANN401
         """Call a method of a worker or a gateway, and return the result.
 
         Raises:
@@ -186,7 +188,7 @@ class ZoneHandle:
         actor: Any = self.require_actor(self.actor_of(seat))
         call = actor.ask.remote(seat, method, *arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
-            return ray.get(call, timeout=CALL_SECONDS)
+            return ray.get(call, timeout=timeout_s)
 
     def seats(self, role: Role | None = None) -> list[Seat]:
         """Return the seats, also the separate ones of 0.5.0, so that these can stop in order."""
