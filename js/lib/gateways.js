@@ -250,7 +250,10 @@ export class Gateways {
     if (rounds % 1) return 0
     // Rounds begin at most this far apart. A restarted cluster waits that long for its clients.
     const period = Math.min(JITTER_MS + 2 * (this.#roundAt - this.#firstAt), this.#backoffMsMax ?? BACKOFF_MS_MAX)
-    return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now()))
+    // A single URL may be a balancer, whose next choice of a gateway can still save the session.
+    const isUrgent = this.#urls.length === 1 && now() - this.#firstAt < this.#graceMs
+    const most = isUrgent ? this.#graceMs / 3 : Infinity
+    return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now(), most))
   }
 
   /**

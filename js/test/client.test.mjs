@@ -590,7 +590,7 @@ test("an invalid invisible is rejected, and does not fail the next hello", async
   assert.equal((await peer.open()).intent, undefined)
 })
 
-test("full jitter: within a second at first, then twice as much each time, at most a minute", async () => {
+test("full jitter: within a second at first, then doubling, up to 5 s in the grace period and a minute after", async () => {
   const waits = []
   const peer = new Peer("ws://one", { random: () => 0.999 })
   await peer.stand({ grace_ms: 15000 })
@@ -604,7 +604,7 @@ test("full jitter: within a second at first, then twice as much each time, at mo
     await peer.lose()
   }
   assert.ok(waits[0] <= 1000, `${waits[0]}`)
-  assert.ok(waits[4] > 3 * waits[2], `${waits}`)
+  assert.deepEqual(waits.slice(1, 7).map((ms) => Math.round(ms / 1000)), [1, 2, 4, 5, 5, 32])
   assert.ok(Math.max(...waits) <= 60_000 && waits.at(-1) > 55_000, `${waits}`)
   const lucky = new Peer("ws://one", { random: () => 0 })
   await lucky.stand()
@@ -630,6 +630,20 @@ test("attempts follow the backoff of the last welcome, whether they are refused 
     const gap = await longestGapMs(5_000)
     assert.ok(gap > 4_000 && gap <= (isSilent ? 6_000 : 5_000), `${gap}`)
     assert.ok((await longestGapMs(undefined)) > 50_000)
+  }
+})
+
+test("a balancer that refuses for 9 s is tried again within the grace period", async () => {
+  for (const draw of [0.3, 0.6, 0.999]) {
+    const peer = new Peer("ws://balancer", { random: () => draw })
+    await peer.stand({ grace_ms: 15_000 })
+    const lostAt = Date.now()
+    while (Date.now() - lostAt < 9_000) {
+      await peer.lose()
+      const count = peer.sockets.length
+      while (peer.sockets.length === count && Date.now() < lostAt + 90_000) mock.timers.tick(100)
+    }
+    assert.ok(Date.now() - lostAt < 15_000, `${Date.now() - lostAt} ms with ${draw}`)
   }
 })
 

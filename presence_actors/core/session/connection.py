@@ -243,6 +243,9 @@ class ReconnectPolicy:
             period_ms = min(period_ms, self._knobs.reconnect_ms_max, self._backoff_ms or period_ms)
             left_ms = period_ms - (now - self._round_at)
             bound_ms = min(quick_ms << min(rounds, 30), left_ms)
+            if count == 1 and now - self._first_at < self.grace_ms:
+                # It may be a balancer, whose next choice of a gateway can still save the session.
+                bound_ms = min(bound_ms, self.grace_ms // 3)
         return min_ms + int(self._rng.random() * max(bound_ms, quick_ms))
 
 

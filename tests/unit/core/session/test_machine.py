@@ -1,5 +1,7 @@
 """Transcripts of the session machine: events, and the exact effects of each."""
 
+import random
+from collections import Counter
 from itertools import pairwise
 from random import Random
 
@@ -454,6 +456,20 @@ def test_an_attempt_has_time_for_a_handshake_however_many_gateways_there_are() -
         assert policy.greeting_ms > 600
         spent_ms += policy.greeting_ms
     assert spent_ms < Knobs().grace_connection_ms
+
+
+def test_a_client_of_a_balancer_that_refuses_for_9_s_is_back_within_the_grace_period() -> None:
+    """A balancer chooses a gateway that drains or is dead, until its own checks have noticed."""
+
+    def back_after_ms(seed: int) -> int:
+        policy, now = ReconnectPolicy(["ws://balancer/ws"], Knobs(), random.Random(seed)), 0
+        while (now := now + policy.note_lost(Instant(now), drained=False)) < 9_000:
+            policy.begin(Instant(now))
+        return now
+
+    times = [*map(back_after_ms, range(1_000))]
+    assert [one for one in times if one >= Knobs().grace_connection_ms] == []
+    assert max(Counter(one // 1_000 for one in times).values()) < 500, "they come in one wave"
 
 
 def test_close_1012_without_goaway_uses_the_configured_jitter() -> None:
