@@ -1,8 +1,8 @@
 """How a restore treats workers that are slow or hang, and in which order it sends."""
 
+import itertools
 import threading
 import time
-from collections import Counter
 
 import pytest
 
@@ -27,14 +27,14 @@ class Zone:
     config = ClusterConfig(nodes=2)
 
     def __init__(self, *seconds):
-        self.seconds, self.calls, self.answered = seconds, Counter(), []
+        self.seconds, self.calls, self.answered = seconds, [], []
 
     def directory(self):
         workers = (WorkerEntry(f"a/w{n}", f"a/w{n}/1", f"host{n}", None) for n in range(2))
         return Directory(workers=(*workers,))
 
     def ask(self, seat, _method, _shard, rows, _replace, *, timeout_s):
-        self.calls[seat.index] += 1
+        self.calls.append(seat.index)
         if self.seconds[seat.index] > timeout_s:
             raise Unavailable(what="no answer in time", where="")
         self.save(rows)
@@ -61,7 +61,7 @@ def test_it_outwaits_a_slow_save_at_each_replica():
 def test_only_the_first_batches_wait_for_a_worker_that_hangs(hanging):
     zone = Zone(*(3_600 * (index == hanging) for index in range(2)))
     assert added(zone) == USERS
-    assert 1 <= zone.calls[hanging] <= 3
+    assert 1 <= zone.calls.count(hanging) <= 3
 
 
 def test_it_fails_if_no_worker_answers():
@@ -70,8 +70,8 @@ def test_it_fails_if_no_worker_answers():
 
 
 def test_a_batch_is_sent_while_another_is_saved():
-    zone, two = Zone(0, 0), threading.Barrier(2, timeout=30)
-    zone.save = lambda _rows: two.wait()
+    zone, first_two, numbers = Zone(0, 0), threading.Barrier(2, timeout=30), itertools.count()
+    zone.save = lambda _rows: next(numbers) < 2 and first_two.wait()
     assert added(zone) == USERS
 
 
