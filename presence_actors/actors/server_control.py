@@ -31,7 +31,7 @@ _SOCKET: Final = "control"
 #: The longest path of a Unix socket on macOS. Linux allows 107 bytes.
 _PATH_BYTES_MAX: Final = 103
 _ANSWER_SECONDS: Final = 30.0
-#: All threads have one working folder.
+#: A change of the working folder affects all threads, and a restore calls from several.
 _changing_folder: Final = threading.Lock()
 #: {method of a worker: the types of its arguments and of its result}.
 _METHODS: Final[dict[str, tuple[Any, Any]]] = {
