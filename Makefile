@@ -105,7 +105,7 @@ test-upgrades: $(STAMP) node-packages  ## run the long tests with the code of ea
 test-ray: $(STAMP) node-packages  ## run the gate's other tests on real Ray
 	$(PYTEST) -n 2 $(GROUPED) -m "$(TIER) and ray" tests/integration $(ARGS)
 
-test-all:  ## the long run, with the same seeds at every commit; 45 minutes (ARGS="crowd deploy" picks stages)
+test-all:  ## the long run, with the same seeds at every commit; hours (ARGS="crowd deploy" picks stages)
 	.ci/long $(ARGS)
 
 test-fresh:  ## hunt for faults in the simulator, with seeds that no run has had (SEED=N repeats a hunt)
