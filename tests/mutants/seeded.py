@@ -30,6 +30,8 @@ _ZONE: Final = "presence_actors/core/gateway/upstream/zone_health.py"
 _GRAY: Final = "tests/simulation/test_gray.py"
 _RETURNS: Final = "presence_actors/core/shared/returns.py"
 _RESTART: Final = "presence_actors/core/gateway/upstream/restart.py"
+_OUTAGES: Final = "presence_actors/core/gateway/outages.py"
+_BALANCER: Final = "tests/simulation/test_balancer.py"
 _RULE: Final = "tests/unit/core/shared/test_returns.py"
 _TABLE: Final = "tests/simulation/test_kept_out.py"
 _KEPT: Final = "tests/simulation/test_kept_sessions.py"
@@ -1206,11 +1208,35 @@ MUTANTS: Final = (
     ),
     Mutant(
         "take a starved gateway for an open one",
-        "presence_actors/core/gateway/machine.py",
-        "if guard.is_starved(now.instant, for_ms=_STARVED_MS):",
+        _OUTAGES,
+        "if row_ms >= _LONG_ROW_MS:",
         "if False:",
-        _TABLE,
-        "gone_is_certainly and zone-starved",
+        _BALANCER,
+        "one_long_stall",
+    ),
+    Mutant(
+        "take a gateway that is not ready for an open one",
+        _OUTAGES,
+        'unready in ("starting", "unsteady")',
+        "False",
+        _BALANCER,
+        "lacked_their_workers",
+    ),
+    Mutant(
+        "overlook a brief stall while clients pause between their attempts",
+        _OUTAGES,
+        "elif is_unready or row_ms >= BRIEF_STALL_MS:",
+        "elif False:",
+        _BALANCER,
+        "one_attempt",
+    ),
+    Mutant(
+        "look for a late crowd only while the processes are young",
+        _RETURNS,
+        "max(began, self._closed_until - self.restart_ms)",
+        "began",
+        _BALANCER,
+        "late_crowd",
     ),
     Mutant(
         "take a lapsed gateway for an open one",

@@ -171,15 +171,7 @@ class StallGuard:
     (True, False)
     """
 
-    __slots__ = (
-        "_ran_at",
-        "_row_began",
-        "_slept_ms",
-        "_span_ms",
-        "_stall_ms",
-        "stalled_at",
-        "until",
-    )
+    __slots__ = ("_ran_at", "_slept_ms", "_span_ms", "_stall_ms", "stalled_at", "until")
 
     def __init__(self, now: Instant, *, stall_ms: int, span_ms: int) -> None:
         self._stall_ms = stall_ms
@@ -190,8 +182,6 @@ class StallGuard:
         self._ran_at = self.stalled_at = now
         #: The length of that stall. A row of stalls with input between them does not add up.
         self._slept_ms = 0
-        #: When the latest row of stalls began. A pause of `BRIEF_STALL_MS` ends a row.
-        self._row_began = now
 
     def note(self, *, due: Instant | None, now: Instant) -> None:
         """Record that the machine runs at `now` and was scheduled for `due`."""
@@ -200,8 +190,6 @@ class StallGuard:
             self.stalled_at = self.stalled_at if self.is_active(now) else self._ran_at
             if now - self._ran_at >= self._stall_ms or not self.is_active(now):
                 self._slept_ms = now - self._ran_at
-            if self._ran_at - self.until >= BRIEF_STALL_MS:
-                self._row_began = self._ran_at
             self.until = Instant(now + self._span_ms)
         self._ran_at = now
 
@@ -218,9 +206,10 @@ class StallGuard:
         woke_at = self.until - self._span_ms
         return woke_at - self.stalled_at >= after_ms and now < woke_at + 2 * self._span_ms
 
-    def is_starved(self, now: Instant, *, for_ms: int) -> bool:
-        """Return whether a stall has just ended, after a row of others that took so long."""
-        return self.is_waking(now, after_ms=1) and self.stalled_at - self._row_began >= for_ms
+    def last_stall(self, now: Instant) -> tuple[int, int] | None:
+        """Return the begin and the end of a stall that has just ended."""
+        is_fresh = self.is_waking(now, after_ms=1)
+        return (self.stalled_at, self.until - self._span_ms) if is_fresh else None
 
     def is_active(self, now: Instant) -> bool:
         """Return whether expiry is suspended."""

@@ -25,9 +25,9 @@ all of that from the gateway's last beat, a wait that overlaps with the lease. A
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
 
 * A client that was *turned away* may have her session at any gateway, so the whole zone waits.
-* A gateway that is *closed*, because it is starved, has lapsed or lacks the records, waits for its
-  own sessions. The replicas wait only while no gateway is open. Otherwise one sick machine would
-  hold up its zone.
+* A gateway that is *closed*, because it has lapsed, stalls or is not ready (`gateway.outages`),
+  waits for its own sessions. The replicas wait only while no gateway is open. Otherwise one sick
+  machine would hold up its zone.
 
 No gateway repeats what it was told, so an echo prolongs nothing. Times travel as ages, so a wrong
 wall clock shortens no wait.
@@ -210,6 +210,12 @@ class GatewayReturns(Returns):
         if has_own and not has_lapsed:
             self._note_busy(until, now)
 
+    def prolong(self, now: Now, *, is_restarting: bool) -> None:
+        """Record that the gateway is closed for a moment. That only prolongs waits that run."""
+        has_own = self.kept_out_until(now) > now.instant
+        if has_own or is_restarting or self._closed_until > now.instant:
+            self.keep_out(now, is_closed=True, has_own=has_own)
+
     def note_refusals(self, left_ms: int, now: Now) -> None:
         """Also count them as load."""
         if left_ms:
@@ -230,6 +236,10 @@ class GatewayReturns(Returns):
         usual = began + self.restart_ms
         busy_until = self._busy_until if self._busy_since <= usual else usual
         return min(max(usual, busy_until), usual + self._knobs.unreachable_ms_max)
+
+    def restart_counts_from(self, began: int) -> int:
+        """Return from when the wait after a restart counts, if the gateway was closed meanwhile."""
+        return max(began, self._closed_until - self.restart_ms)
 
     def kept_out_until(self, now: Now) -> int:  # noqa: ARG002  # a worker's answer depends on it
         """Return until when the clients of this gateway's sessions may still return."""

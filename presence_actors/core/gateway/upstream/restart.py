@@ -93,7 +93,8 @@ class Restart:
             return
         self._returned += 1
         is_young = context.now.wall - replica_began < wait_ms // 2
-        if is_young or not wait_ms - grace_ms <= now - self._running_since < 2 * wait_ms:
+        waited_ms = now - context.returns.restart_counts_from(self._running_since)
+        if is_young or not wait_ms - grace_ms <= waited_ms < 2 * wait_ms:
             return
         self._late.append(now)
         while self._late[0] < now - grace_ms:

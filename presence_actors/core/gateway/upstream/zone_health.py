@@ -217,11 +217,9 @@ class ZoneHealth:
         return [one.health for one in self._upstreams if not one.health.reach.awaits_records]
 
     @property
-    def awaits_records(self) -> bool:
-        """Whether a balancer sends no clients while shards are closed."""
-        return any(one.health.reach.awaits_records for one in self._upstreams) and bool(
-            self.unready
-        )
+    def awaits_clients(self) -> bool:
+        """Whether some shard lacks sessions whose clients may yet return."""
+        return any(one.health.awaits_clients for one in self._upstreams)
 
     @property
     def uncertain_share(self) -> float:
