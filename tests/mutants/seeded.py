@@ -1241,7 +1241,7 @@ MUTANTS: Final = (
     Mutant(
         "take a lapsed gateway for an open one",
         "presence_actors/core/gateway/clients/lifecycle.py",
-        "self._gateway.note_closed(has_lapsed=True)",
+        "self._gateway.note_closed(is_busy=False)",
         "pass",
         _TABLE,
         "gone_is_certainly and zone-lapsed",
@@ -1897,8 +1897,8 @@ MUTANTS: Final = (
     Mutant(
         "withhold a stock client's rooms after a lapse, as after a restart",
         "presence_actors/core/gateway/clients/lifecycle.py",
-        "note_closed(has_lapsed=True)",
-        "note_closed()",
+        "note_closed(is_busy=False)",
+        "note_closed(is_busy=True)",
         _LOST,
         "does_not_prolong_the_restart",
     ),

@@ -308,7 +308,8 @@ def test_heartbeats_that_waited_out_a_stall_prolong_no_vanished_device(stall_ms:
         world.after(100, client.vanish)
     world.after(stall_ms, lambda: world.resume("a/w0"))
     world.run(80_000)
-    assert not world.run_until(lambda: Look.PRESENT in looks(alice), 30_000)
+    # The stall has kept clients out, so they get 75 s from its end.
+    assert not world.run_until(lambda: Look.PRESENT in looks(alice), stall_ms - 3_000)
     assert looks(alice) == {Look.ABSENT}
 
 

@@ -48,9 +48,10 @@ class Outages:
             return
         row_ms = self._ended - self._began
         if row_ms >= _LONG_ROW_MS:
-            gateway.note_closed()
+            gateway.note_closed(is_busy=bool(stall))
         elif is_unready or row_ms >= BRIEF_STALL_MS:
-            gateway.returns.prolong(now, is_restarting=gateway.upstreams.health.awaits_clients)
+            is_restarting = gateway.upstreams.health.awaits_clients
+            gateway.returns.prolong(now, is_restarting=is_restarting, is_busy=bool(stall))
 
     def _add(self, began: int, ended: int) -> None:
         if began - self._ended >= BRIEF_STALL_MS:

@@ -67,8 +67,8 @@ class GatewayState(Context):
         if len(self.listed_urls) > GRACE_ATTEMPTS_MAX:
             self.listed_urls.sort(key=lambda _: self.rng.random())
 
-    def note_closed(self, *, has_lapsed: bool = False) -> None:
+    def note_closed(self, *, is_busy: bool) -> None:
         """Record that no client can get in here at present."""
         self.returns.keep_out(
-            self.now, is_closed=True, has_own=bool(self.sessions), has_lapsed=has_lapsed
+            self.now, is_closed=True, has_own=bool(self.sessions), is_busy=is_busy
         )

@@ -179,7 +179,7 @@ class GatewayReturns(Returns):
         self._turned_away_until = self._closed_until = LONG_AGO
         #: Like `_closed_until`, for the times at which it had sessions to lose.
         self._own_until = LONG_AGO
-        #: The same without lapses, and since when that has been in the future without a break.
+        #: The same for load alone, and since when that has been in the future without a break.
         self._busy_since = self._busy_until = LONG_AGO
 
     def keep_out(
@@ -189,7 +189,7 @@ class GatewayReturns(Returns):
         *,
         is_closed: bool = False,
         has_own: bool = True,
-        has_lapsed: bool = False,
+        is_busy: bool = True,
     ) -> None:
         """Record that the service keeps clients out at this moment.
 
@@ -198,7 +198,7 @@ class GatewayReturns(Returns):
             retry_after_ms: How long they were told to wait.
             is_closed: Whether this gateway takes nobody. Otherwise it has turned somebody away.
             has_own: Whether it has sessions. One that is only slow to start delays no later ones.
-            has_lapsed: Whether it is closed for want of a lease, and not by its load.
+            is_busy: Whether the cause is its load, and not the want of a lease or of shards.
         """
         until = now.instant + retry_after_ms + self._backoff_ms
         if is_closed:
@@ -207,14 +207,14 @@ class GatewayReturns(Returns):
             self._turned_away_until = max(self._turned_away_until, until)
         if has_own:
             self._own_until = max(self._own_until, until)
-        if has_own and not has_lapsed:
+        if has_own and is_busy:
             self._note_busy(until, now)
 
-    def prolong(self, now: Now, *, is_restarting: bool) -> None:
+    def prolong(self, now: Now, *, is_restarting: bool, is_busy: bool) -> None:
         """Record that the gateway is closed for a moment. That only prolongs waits that run."""
         has_own = self.kept_out_until(now) > now.instant
         if has_own or is_restarting or self._closed_until > now.instant:
-            self.keep_out(now, is_closed=True, has_own=has_own)
+            self.keep_out(now, is_closed=True, has_own=has_own, is_busy=is_busy)
 
     def note_refusals(self, left_ms: int, now: Now) -> None:
         """Also count them as load."""

@@ -242,7 +242,7 @@ class Connections:
         if has_lapsed and not had_lapsed:
             self.send_away(list(self.by_id))
         if had_lapsed or has_lapsed:
-            self._gateway.note_closed(has_lapsed=True)
+            self._gateway.note_closed(is_busy=False)
 
     def on_turned_away(self, event: ClientTurnedAway) -> None:
         """Await a refused client if she may have a session, and the service is to blame.

@@ -61,7 +61,7 @@ def beats(returns: WorkerReturns, sender: str, now: int, runs_ms: int = OLD, **f
 def test_only_the_load_that_follows_a_restart_prolongs_it(times, has_lapsed, ends) -> None:
     returns = gateway()
     for now in times:
-        returns.keep_out(at(now), is_closed=True, has_lapsed=has_lapsed)
+        returns.keep_out(at(now), is_closed=True, is_busy=not has_lapsed)
     assert returns.restart_ends_at(0) == ends
 
 
