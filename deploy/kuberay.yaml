@@ -100,7 +100,7 @@ spec:
                             fi
                           done
                           wait
-                readinessProbe: {httpGet: {path: /readyz, port: 3999}, periodSeconds: 2}
+                readinessProbe: {httpGet: {path: /readyz, port: 3999}, periodSeconds: 2, timeoutSeconds: 3}
                 livenessProbe: *raylet-alive
                 resources:
                   requests: {cpu: "1", memory: 2Gi}

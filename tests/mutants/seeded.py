@@ -1209,7 +1209,7 @@ MUTANTS: Final = (
     Mutant(
         "take a starved gateway for an open one",
         _OUTAGES,
-        "if row_ms >= _LONG_ROW_MS:",
+        "if stall and self._outages.add(*stall) >= _LONG_MS:",
         "if False:",
         _BALANCER,
         "one_long_stall",
@@ -1225,10 +1225,18 @@ MUTANTS: Final = (
     Mutant(
         "overlook a brief stall while clients pause between their attempts",
         _OUTAGES,
-        "elif is_unready or row_ms >= BRIEF_STALL_MS:",
-        "elif False:",
+        "now - due >= _SLOW_MS and",
+        "False and",
         _BALANCER,
         "one_attempt",
+    ),
+    Mutant(
+        "let a gateway that is always slow wait for half an hour",
+        _RETURNS,
+        "self._hindered_until = hindered_until",
+        "pass",
+        _BALANCER,
+        "always_slow",
     ),
     Mutant(
         "look for a late crowd only while the processes are young",

@@ -3,8 +3,12 @@
 All settings are defaults. A crowd returns by its own backoff, and one user has gone for good.
 """
 
+from functools import partial
+from itertools import product
+
 import pytest
 
+from tests.long_runs import long_cases
 from tests.simulation.test_lost_machines import webhooks
 from tests.simulation.test_sick_machine import machines
 
@@ -44,10 +48,14 @@ class Zone:
         """Have the balancer take no notice of a gateway that is well."""
         self._blocked_until = self.world.elapsed_ms + span_ms
 
-    def stall(self, span_ms: int) -> None:
+    def stall(self, span_ms: int, *, turn_ms: int = 0) -> None:
+        """Have all checks time out: by one stall, or by turns of the event loop of this length."""
         self._stalled_until = self.world.elapsed_ms + span_ms
-        for machine in WORKERS:
-            self.world.stand_still(machine, span_ms)
+        self.slow_down(span_ms, turn_ms or span_ms)
+
+    def slow_down(self, span_ms: int, turn_ms: int) -> None:
+        for at_ms, machine in product(range(0, span_ms, turn_ms + 10), WORKERS):
+            self.world.after(at_ms, partial(self.world.stand_still, machine, turn_ms))
 
     def crash(self, *seats: str, span_ms: int) -> None:
         for seat in seats:
@@ -73,14 +81,24 @@ class Zone:
         assert all(one.link for one in self._clients)
 
 
-def test_a_brief_stall_after_a_restart_costs_nobody_her_one_attempt() -> None:
+@pytest.mark.parametrize("turn_ms", [300, *long_cases(9_000)])
+def test_brief_load_after_a_restart_costs_nobody_her_one_attempt(turn_ms: int) -> None:
     zone = Zone(users=300)
     zone.drop_clients()
     zone.crash(*WORKERS, span_ms=120_000)
     zone.run_until_ready()
     zone.world.run(40_000)
-    zone.stall(9_000)
+    zone.stall(9_000, turn_ms=turn_ms)
     zone.assert_only_one_is_offline(within_ms=90_000)
+
+
+def test_a_zone_that_is_always_slow_ends_its_wait_after_a_restart() -> None:
+    zone = Zone(users=5)
+    zone.drop_clients()
+    zone.crash(*WORKERS, span_ms=5_000)
+    zone.run_until_ready()
+    zone.slow_down(400_000, 300)
+    zone.assert_only_one_is_offline(within_ms=305_000)
 
 
 def test_clients_get_their_backoff_after_one_long_stall() -> None:

@@ -25,7 +25,7 @@ all of that from the gateway's last beat, a wait that overlaps with the lease. A
 It prolongs every wait, by at most `unreachable_ms_max`. Beats carry it to the workers:
 
 * A client that was *turned away* may have her session at any gateway, so the whole zone waits.
-* A gateway that is *closed*, because it has lapsed, stalls or is not ready (`gateway.outages`),
+* A gateway that is *closed*, because it has lapsed, is late or is not ready (`gateway.outages`),
   waits for its own sessions. The replicas wait only while no gateway is open. Otherwise one sick
   machine would hold up its zone.
 
@@ -46,6 +46,8 @@ from presence_actors.core.trigger_views import Wait
 LONG_AGO: Final = -sys.maxsize
 #: How long after a missed heartbeat a punctual client tries another gateway, at the latest.
 _GIVES_UP_MS: Final = 15_000
+#: For how many further backoffs after its usual end a brief outage can begin a wait anew.
+_RENEWALS_MAX: Final = 2
 
 
 class News(NamedTuple):
@@ -181,6 +183,8 @@ class GatewayReturns(Returns):
         self._own_until = LONG_AGO
         #: The same for load alone, and since when that has been in the future without a break.
         self._busy_since = self._busy_until = LONG_AGO
+        #: Until when clients would be awaited without `prolong`.
+        self._hindered_until = LONG_AGO
 
     def keep_out(
         self,
@@ -201,6 +205,7 @@ class GatewayReturns(Returns):
             is_busy: Whether the cause is its load, and not the want of a lease or of shards.
         """
         until = now.instant + retry_after_ms + self._backoff_ms
+        self._hindered_until = max(self._hindered_until, until)
         if is_closed:
             self._closed_until = max(self._closed_until, until)
         else:
@@ -210,11 +215,19 @@ class GatewayReturns(Returns):
         if has_own and is_busy:
             self._note_busy(until, now)
 
-    def prolong(self, now: Now, *, is_restarting: bool, is_busy: bool) -> None:
-        """Record that the gateway is closed for a moment. That only prolongs waits that run."""
-        has_own = self.kept_out_until(now) > now.instant
-        if has_own or is_restarting or self._closed_until > now.instant:
+    def prolong(self, now: Now, *, restarted: int | None, is_busy: bool) -> None:
+        """Record that the gateway may be closed for a moment, which only prolongs a running wait.
+
+        Few clients have such bad luck several times. So a gateway that is always slow ends its wait
+        all the same. `restarted` is the gateway's start, while some shard awaits clients.
+        """
+        hindered_until, has_own = self._hindered_until, self.kept_out_until(now) > now.instant
+        restart_ends = LONG_AGO if restarted is None else restarted + self.restart_ms
+        usual = max(hindered_until, self._refused_until, restart_ends)
+        is_waiting = has_own or restarted is not None or self._closed_until > now.instant
+        if is_waiting and now.instant < usual + _RENEWALS_MAX * self._backoff_ms:
             self.keep_out(now, is_closed=True, has_own=has_own, is_busy=is_busy)
+            self._hindered_until = hindered_until
 
     def note_refusals(self, left_ms: int, now: Now) -> None:
         """Also count them as load."""
