@@ -6,6 +6,7 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.commands import Hide
 from presence_actors.core.events import ActRequested, DiskRead
 from presence_actors.core.ids import user_topic
+from presence_actors.core.replica.gateways import attendance
 from presence_actors.core.session.interface import ViewHappened, WelcomeHappened
 from presence_actors.core.shared.placement import members_of, shard_of
 from presence_actors.core.vocabulary import Bye, Intent, Quality, Set, Sub
@@ -327,6 +328,13 @@ def test_the_judge_finds_no_breach(name: str) -> None:
     verdict = Scenario(read_plan(SCHEDULES[name].read_text())).execute()
     assert verdict.violation is None
     assert {case.rpartition(", ")[2] for case in verdict.looked} >= {*Interface}
+
+
+@pytest.mark.long
+def test_the_judge_gives_a_restarted_node_no_more_than_its_probation(monkeypatch) -> None:
+    monkeypatch.setattr(attendance, "_RELAPSES_KEPT", 2.3)  # 69 s, where 65 s are promised.
+    plan = read_plan(SCHEDULES["an-upgrade-of-an-unsteady-node"].read_text())
+    assert Scenario(plan).execute().violation.invariant == "unready"
 
 
 @pytest.mark.slow

@@ -139,10 +139,18 @@ class Troubles:
                 self._add(machine, READY)
         for one in (one for one in world.running if is_gateway(one.name)):
             age_ms, why = world.elapsed_ms - world.started_ms[one.node], one.gateway.unready
+            if age_ms <= _ROUND_MS:
+                self._note_start(world.place_of(one))
             is_replaced = world.processes[one.name] is not one  # Its successor answers for it.
             if age_ms >= FRESH_MS and why != "draining" and not is_replaced:
                 record.probes.append((world.elapsed_ms, world.place_of(one), why is None))
         world.after(_ROUND_MS, self._round)
+
+    def _note_start(self, machine: str) -> None:
+        """Count a restart, planned or not, against a machine that has yet to be steady a minute."""
+        count, end = self._outages.get(machine, (0, 0))
+        if count >= _OUTAGES and end <= self._world.elapsed_ms < end + _STEADY_MS:
+            self.note_outage(machine, 0)
 
     def _count_broken_links(self) -> None:
         """Count the break of a link as an outage of its ends, which lasts while it has no detour.
