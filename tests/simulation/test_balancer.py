@@ -18,7 +18,7 @@ WORKERS, GATEWAYS = ("a/w0", "a/w1"), ("a/g0", "a/g1")
 
 
 class Zone:
-    """Two machines, so that no lease runs out, behind the proxy of docs/ray.md."""
+    """Two machines, so that no lease runs out, behind a proxy that gives a check 1 s."""
 
     def __init__(self, *, nodes: bool = True, users: int = 40) -> None:
         self.world = world = machines(2, nodes=nodes)
